@@ -9,6 +9,8 @@ pub mod untracked;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
+use rtnetlink::RuleMessageBuilder;
+use rtnetlink::packet_route::RouteNetlinkMessage::NewRule;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
 use weft_api::Cidr;
@@ -138,16 +140,12 @@ async fn dns_rules(netlink: &Netlink) -> Result<Vec<RuleMessage>, NetlinkError> 
 }
 
 async fn add_rule(netlink: &Netlink, addr: Ipv4Addr) -> Result<(), NetlinkError> {
-    let request = netlink
-        .handle()
-        .rule()
-        .add()
-        .v4()
+    let rule = RuleMessageBuilder::<Ipv4Addr>::new()
         .source_prefix(addr, 32)
         .table_id(DNS_TABLE)
         .priority(DNS_PRIORITY)
         .action(RuleAction::ToTable);
-    request.execute().await.to(|| format!("add the routing rule for {addr}"))
+    netlink.create(NewRule(rule.build())).await.to(|| format!("add the routing rule for {addr}"))
 }
 
 fn source_of(rule: &RuleMessage) -> Option<Cidr> {

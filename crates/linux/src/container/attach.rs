@@ -25,6 +25,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::sync::Arc;
 
+use rtnetlink::packet_route::RouteNetlinkMessage::NewLink;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute, LinkMessage};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use tokio::sync::Mutex;
@@ -308,16 +309,16 @@ impl Attempt {
             .setns_by_fd(self.container.as_fd().as_raw_fd());
         if self.spec.trains {
             let max_segments = LinkAttribute::GsoMaxSegs(train_len(self.spec.mtu));
-            peer = peer.append_extra_attribute(max_segments);
+            peer = peer.append_attribute(max_segments);
         }
         let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(checked_link_name(host_ifname)?)
             .mtu(self.spec.mtu)
             .controller(bridge)
-            .append_extra_attribute(LinkAttribute::Group(group_for_bridge(&self.spec.bridge)))
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
+            .link_group(group_for_bridge(&self.spec.bridge))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer.build())]))
             .build();
-        let added = self.namespaces.host.handle().link().add(pair).execute().await;
+        let added = self.namespaces.host.create(NewLink(pair)).await;
         Ok(added.to(|| format!("add the veth pair {host_ifname} and {ifname}"))?)
     }
 

@@ -16,7 +16,7 @@ impl Netlink {
     /// Raises a link's `gso_ipv4_max_size` to [`BIG_TCP_LIMIT`], if the kernel has that (since Linux 6.3).
     pub async fn allow_big_tcp(&self, name: &str) {
         let allowed = async {
-            let change = change(name)?.append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(BIG_TCP_LIMIT));
+            let change = change(name)?.append_attribute(LinkAttribute::GsoIpv4MaxSize(BIG_TCP_LIMIT));
             self.apply(change, || format!("allow BIG TCP at the link {name}")).await
         };
         if let Err(error) = allowed.await {

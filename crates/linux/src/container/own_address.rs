@@ -4,19 +4,19 @@
 //! that announces the source of its default route, or listens at the address of its host name, needs them to agree.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rtnetlink::RouteMessageBuilder;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteScope};
+use rtnetlink::packet_route::RouteNetlinkMessage::NewRoute;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use tokio::time::sleep;
 use weft_api::Cidr;
 use weft_desired::tables::gateway_bridge::{BRIDGE, OWN_ADDRESS, own_address};
 
 use super::attach::by_engine::is_of_project;
 use crate::firewall::nftables::TableWriter;
-use crate::net::addresses::{MAIN_TABLE, destination_of, link_of};
+use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of};
 use crate::net::links::name_of;
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
@@ -75,8 +75,8 @@ async fn translate(inside: &Netlink, default: RouteMessage, bridge: &[Cidr], lea
     // A UDP server's answer to the host is translated back only if it has that source too. The kernel deletes this route
     // with the address.
     if let (Some(IpAddr::V4(host)), Some(_)) = (bridge.first().map(|cidr| cidr.addr()), own) {
-        let to_host = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(host, 32).scope(RouteScope::Link);
-        set_source(inside, to_host.output_interface(link.header.index).build(), own).await.map_err(io::Error::other)?;
+        let to_host = Route::new(Cidr::of(host.into(), 32), None, link.header.index);
+        set_source(inside, to_host.message(), own).await.map_err(io::Error::other)?;
     }
     Ok(())
 }
@@ -86,5 +86,5 @@ async fn set_source(inside: &Netlink, mut route: RouteMessage, source: Option<Ip
     route.attributes.extend(source.map(|addr| RouteAttribute::PrefSource(addr.into())));
     // The kernel refuses its own flag for a link that has no carrier yet.
     route.header.flags = Default::default();
-    inside.handle().route().add(route).replace().execute().await.to(|| "set the source of a route".to_owned())
+    inside.replace(NewRoute(route)).await.to(|| "set the source of a route".to_owned())
 }

@@ -5,11 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use nix::errno::Errno;
-
 use crate::container::netns_lookup;
 use crate::net::links::{alias_of, mac_of, name_of, peer_namespace_of, peer_of};
-use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
 use crate::{Netlink, NetlinkError};
 
@@ -55,11 +52,8 @@ impl AliasedPorts {
             None => None,
         };
         for port in self.0.iter().filter(|port| Some(port.namespace) != current) {
-            let removed = netlink.handle().link().del(port.index).execute().await;
-            match removed.to(|| "delete the interface of a container that has ended".to_owned()) {
-                Err(error) if error.errno() == Some(Errno::ENODEV) => {}
-                removed => removed?,
-            }
+            let action = || "delete the interface of a container that has ended".to_owned();
+            netlink.del_link_by_index(port.index, action).await?;
         }
         Ok(())
     }

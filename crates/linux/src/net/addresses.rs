@@ -5,18 +5,21 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
-use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourState};
+use rtnetlink::packet_route::RouteNetlinkMessage::{
+    DelAddress, DelRoute, DelRule, GetAddress, GetRoute, GetRule, NewAddress, NewNeighbour, NewRoute,
+};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage};
+use rtnetlink::packet_route::neighbour::NeighbourState;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::packet_route::rule::RuleMessage;
-use rtnetlink::{IpVersion, RouteMessageBuilder, RouteNextHopBuilder};
+use rtnetlink::{AddressMessageBuilder, NeighbourMessageBuilder, RouteMessageBuilder, RouteNextHopBuilder};
 use weft_api::Cidr;
 use weft_wire::{MacAddr, masked_v4, masked_v6};
 
 use crate::net::links::name_of;
-use crate::net::netlink::{NetlinkResultExt, attribute};
+use crate::net::netlink::{NetlinkResultExt, attribute, reply};
 use crate::{Netlink, NetlinkError};
 
 impl Netlink {
@@ -48,7 +51,7 @@ impl Netlink {
         if cidr.addr().is_ipv4() && cidr.prefix() < 32 {
             self.keep_secondary_addresses(name).await?;
         }
-        let mut lifetimes = CacheInfo::default();
+        let mut lifetimes = AddressCacheInfo::default();
         lifetimes.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let lifetimes = AddressAttribute::CacheInfo(lifetimes);
         self.put_address(index, name, cidr, Some(lifetimes)).await
@@ -61,27 +64,24 @@ impl Netlink {
         cidr: Cidr,
         lifetimes: Option<AddressAttribute>,
     ) -> Result<(), NetlinkError> {
-        let mut request = self.handle().address().add(index, cidr.addr(), cidr.prefix()).replace();
+        let mut address =
+            AddressMessageBuilder::<IpAddr>::new().ifindex(index).address(cidr.addr(), cidr.prefix()).build();
         // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
         // for a second.
         let mut flags = AddressFlags::empty();
-        flags.set(AddressFlags::Nodad, cidr.addr().is_ipv6());
-        flags.set(AddressFlags::Noprefixroute, lifetimes.is_some());
+        flags.set(AddressFlags::NoDad, cidr.addr().is_ipv6());
+        flags.set(AddressFlags::NoPrefixRoute, lifetimes.is_some());
         let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(lifetimes);
-        request.message_mut().attributes.extend(attributes);
-        let added = request.execute().await;
-        added.to(|| format!("add the address {cidr} to {name}"))
+        address.attributes.extend(attributes);
+        self.replace(NewAddress(address)).await.to(|| format!("add the address {cidr} to {name}"))
     }
 
     /// Adds a permanent neighbour entry. It needs no address resolution and does not count towards the limit of the
     /// kernel's neighbour table, which all network namespaces share (`net.ipv4.neigh.default.gc_thresh3`).
     pub async fn add_neighbour(&self, name: &str, addr: IpAddr, mac: MacAddr) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
-        let mut entry = self.handle().neighbours().add(index, addr).replace();
-        let lladdr = NeighbourAttribute::LinkLayerAddress(mac.to_bytes().to_vec());
-        entry.message_mut().attributes.push(lladdr);
-        entry.message_mut().header.state = NeighbourState::Permanent;
-        let added = entry.execute().await;
+        let entry = NeighbourMessageBuilder::new().ifindex(index).destination(addr).link_layer_address(&mac.to_bytes());
+        let added = self.replace(NewNeighbour(entry.state(NeighbourState::Permanent).build())).await;
         added.to(|| format!("add the neighbour {addr} to {name}"))
     }
 
@@ -92,7 +92,7 @@ impl Netlink {
         let Some(message) = all.find(|message| cidr_of(message) == Some(cidr)) else {
             return Ok(());
         };
-        let deleted = self.handle().address().del(message).execute().await;
+        let deleted = self.modify(DelAddress(message)).await;
         deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {cidr} from {name}"))
     }
 
@@ -145,14 +145,17 @@ impl Netlink {
 
     /// Returns all addresses of this host, with their remaining lifetimes.
     pub(crate) async fn host_addresses(&self) -> Result<Vec<HostAddress>, NetlinkError> {
-        let messages = self.dump(|handle| handle.address().get().execute()).await.to(|| "list addresses".to_owned())?;
-        Ok(messages.iter().filter_map(HostAddress::from_message).collect())
+        Ok(self.address_messages().await?.iter().filter_map(HostAddress::from_message).collect())
     }
 
     async fn addresses_of(&self, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
-        self.dump(|handle| handle.address().get().set_link_index_filter(index).execute())
-            .await
-            .to(|| "list addresses".to_owned())
+        let mut messages = self.address_messages().await?;
+        messages.retain(|message| message.header.index == index);
+        Ok(messages)
+    }
+
+    async fn address_messages(&self) -> Result<Vec<AddressMessage>, NetlinkError> {
+        self.dump(GetAddress(AddressMessage::default()), reply!(NewAddress)).await.to(|| "list addresses".to_owned())
     }
 
     /// Routes a subnet through a link, via a gateway if one is given. Replaces any route to the same subnet.
@@ -165,8 +168,7 @@ impl Netlink {
     }
 
     pub(crate) async fn replace_route(&self, route: Route) -> Result<(), NetlinkError> {
-        let request = self.handle().route().add(route.message()).replace();
-        request.execute().await.to(|| format!("add the route {route}"))
+        self.replace(NewRoute(route.message())).await.to(|| format!("add the route {route}"))
     }
 
     /// Routes a subnet through any of several links.
@@ -186,14 +188,12 @@ impl Netlink {
             message.attributes.retain(|attribute| !matches!(attribute, RouteAttribute::Oif(_)));
             message.attributes.push(RouteAttribute::MultiPath(hops));
         }
-        let request = self.handle().route().add(message).replace();
-        request.execute().await.to(|| format!("add the route {route}"))
+        self.replace(NewRoute(message)).await.to(|| format!("add the route {route}"))
     }
 
     /// Adds a route unless there is one to that subnet already, through whatever link.
     pub(crate) async fn add_missing_route(&self, route: Route) -> Result<(), NetlinkError> {
-        let request = self.handle().route().add(route.message());
-        request.execute().await.to_unless(Errno::EEXIST, || format!("add the route {route}"))
+        self.create(NewRoute(route.message())).await.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
     /// Restores the route to an address's subnet, which the kernel normally adds with the address. Returns whether the
@@ -208,7 +208,7 @@ impl Netlink {
             IpAddr::V4(_) => RouteAttribute::PrefSource(RouteAddress::from(cidr.addr())),
             IpAddr::V6(_) => RouteAttribute::Priority(IPV6_SUBNET_METRIC),
         });
-        let added = self.handle().route().add(message).execute().await.map(|()| true);
+        let added = self.create(NewRoute(message)).await.map(|()| true);
         added.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
@@ -219,7 +219,7 @@ impl Netlink {
         } else {
             RouteMessageBuilder::<Ipv6Addr>::new().build()
         };
-        let routes = self.dump(|handle| handle.route().get(wanted).execute());
+        let routes = self.dump(GetRoute(wanted), reply!(NewRoute));
         routes.await.to(|| "list the routes".to_owned())
     }
 
@@ -248,18 +248,19 @@ impl Netlink {
 
     /// Returns the IPv4 or IPv6 routing rules, in the order in which the kernel evaluates them.
     pub(crate) async fn routing_rules(&self, is_ipv4: bool) -> Result<Vec<RuleMessage>, NetlinkError> {
-        let family = if is_ipv4 { IpVersion::V4 } else { IpVersion::V6 };
-        let rules = self.dump(|handle| handle.rule().get(family).execute()).await;
+        let mut wanted = RuleMessage::default();
+        wanted.header.family = if is_ipv4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let rules = self.dump(GetRule(wanted), reply!(NewRule)).await;
         empty_if_unsupported(rules.to(|| "list the routing rules".to_owned()))
     }
 
     pub(crate) async fn del_rule(&self, rule: RuleMessage) -> Result<(), NetlinkError> {
-        let deleted = self.handle().rule().del(rule).execute().await;
+        let deleted = self.modify(DelRule(rule)).await;
         deleted.to_unless(Errno::ENOENT, || "delete a routing rule".to_owned())
     }
 
     pub(crate) async fn del_route(&self, route: RouteMessage) -> Result<(), NetlinkError> {
-        let deleted = self.handle().route().del(route).execute().await;
+        let deleted = self.modify(DelRoute(route)).await;
         deleted.to_unless(Errno::ESRCH, || "delete a route".to_owned())
     }
 }
@@ -295,7 +296,7 @@ impl HostAddress {
             None | Some(u32::MAX) => None,
             Some(seconds) => Some(Duration::from_secs(seconds.into())),
         };
-        let has_route = !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute));
+        let has_route = !flags.is_some_and(|flags| flags.contains(AddressFlags::NoPrefixRoute));
         // IPv6 gives this flag of IPv4 another meaning.
         let is_temporary = cidr.addr().is_ipv6() && flags.is_some_and(|flags| flags.contains(AddressFlags::Secondary));
         Some(Self { index: message.header.index, cidr, has_route, is_temporary, remaining_lifetime: valid })
@@ -335,6 +336,8 @@ impl Route {
                 .table_id(self.table)
                 .build(),
         };
+        message.header.kind = RouteType::Unicast;
+        message.header.protocol = RouteProtocol::Static;
         match self.gateway {
             Some(gateway) => {
                 let gateway = RouteAttribute::Gateway(RouteAddress::from(gateway));

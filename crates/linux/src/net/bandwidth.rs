@@ -2,7 +2,8 @@
 //!
 //! Excess traffic is queued rather than dropped, so that TCP can adapt its rate.
 
-use rtnetlink::packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, Nla, NlasIterator};
+use nix::libc::TCA_OPTIONS;
+use rtnetlink::packet_core::{DefaultNla, NLA_TYPE_MASK, NLM_F_ACK, NLM_F_ECHO, Nla, NlasIterator};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 
@@ -21,19 +22,17 @@ impl Netlink {
             TcAttribute::Kind("tbf".to_owned()),
             TcAttribute::Options(options.into_iter().map(TcOption::Other).collect()),
         ];
-        let message = RouteNetlinkMessage::NewQueueDiscipline(message);
-        self.request(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
+        self.replace(RouteNetlinkMessage::NewQdisc(message))
             .await
-            .to(|| format!("limit the rate of {name} (is the kernel module sch_tbf available?)"))?;
-        Ok(())
+            .to(|| format!("limit the rate of {name} (is the kernel module sch_tbf available?)"))
     }
 
     /// Returns a link's egress limit in bits per second; `None` if unlimited.
     pub(crate) async fn rate_limit(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
-        let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
+        let message = RouteNetlinkMessage::GetQdisc(self.root_queue(name).await?);
         // Without `NLM_F_ECHO` the reply goes to every listener except us.
         match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
-            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(qdisc))) => Ok(rate_of(&qdisc).map(|bytes| bytes * 8)),
+            Ok(Some(RouteNetlinkMessage::NewQdisc(qdisc))) => Ok(rate_of(&qdisc).map(|bytes| bytes * 8)),
             // The kernel reports nothing about a link without a queue of its own.
             Ok(_) | Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
             Err(error) => Err(error).to(|| format!("read the rate limit of {name}")),
@@ -55,15 +54,19 @@ fn rate_of(qdisc: &TcMessage) -> Option<u64> {
     if kind != "tbf" {
         return None;
     }
-    let options = attribute!(qdisc.attributes, TcAttribute::Options(options) => options)?;
     // For this kind, the options arrive as one unparsed blob.
-    let blob = options.first()?;
-    let mut bytes = vec![0; blob.value_len()];
-    blob.emit_value(&mut bytes);
+    let blob = qdisc.attributes.iter().find_map(|attribute| {
+        if let TcAttribute::Other(blob) = attribute
+            && blob.kind() & NLA_TYPE_MASK == TCA_OPTIONS
+        {
+            Some(blob.value())
+        } else {
+            None
+        }
+    })?;
 
     let mut rate = None;
-    for option in NlasIterator::new(&bytes) {
-        let option = option.ok()?;
+    for option in NlasIterator::new(blob).ok()? {
         let value = option.value();
         if option.kind() == TCA_TBF_RATE64 {
             return Some(u64::from_ne_bytes(value.try_into().ok()?));

@@ -1,23 +1,22 @@
 //! The switches that a link has under `/proc/sys/net/ipv4/conf`. They are set over netlink, since that directory is
 //! read-only in a pod.
 
-use rtnetlink::packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
-use rtnetlink::packet_route::link::{AfSpecInet, AfSpecUnspec, LinkAttribute};
+use rtnetlink::packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConfRequest, LinkAttribute};
 
 use crate::net::links::change;
 use crate::{Netlink, NetlinkError};
 
-/// An IPv4 switch of a link, with its `IPV4_DEVCONF_*` number.
+/// An IPv4 switch of a link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Ipv4Switch {
     /// Deleting the first address in a subnet keeps the others.
-    PromoteSecondaries = 20,
+    PromoteSecondaries,
     /// The kernel announces the link's addresses when it comes up or its MAC is set.
-    ArpNotify = 22,
+    ArpNotify,
     /// The reverse path filter sees the marks of packets.
-    SrcValidMark = 24,
+    SrcValidMark,
     /// Packets from and to 127.0.0.0/8 may pass.
-    RouteLocalnet = 26,
+    RouteLocalnet,
 }
 
 impl Ipv4Switch {
@@ -30,6 +29,15 @@ impl Ipv4Switch {
             Self::RouteLocalnet => "route_localnet",
         }
     }
+
+    fn setting(self, value: u32) -> InetDevConfRequest {
+        match self {
+            Self::PromoteSecondaries => InetDevConfRequest::PromoteSecondaries(value),
+            Self::ArpNotify => InetDevConfRequest::ArpNotify(value),
+            Self::SrcValidMark => InetDevConfRequest::SrcVmark(value),
+            Self::RouteLocalnet => InetDevConfRequest::RouteLocalnet(value),
+        }
+    }
 }
 
 impl Netlink {
@@ -40,14 +48,9 @@ impl Netlink {
 
     /// Turns an IPv4 switch of a link on or off.
     pub(crate) async fn set_ipv4(&self, name: &str, switch: Ipv4Switch, is_on: bool) -> Result<(), NetlinkError> {
-        const IFLA_INET_CONF: u16 = 1;
-        // The library's `InetDevConf` leaves out values that are 0, so it cannot turn a switch off.
-        let setting = DefaultNla::new(switch as u16, u32::from(is_on).to_ne_bytes().to_vec());
-        let mut settings = vec![0; setting.buffer_len()];
-        setting.emit(&mut settings);
-        let inet = AfSpecInet::Other(DefaultNla::new(IFLA_INET_CONF | NLA_F_NESTED, settings));
+        let inet = AfSpecInet::DevConfRequest(vec![switch.setting(is_on.into())]);
         let attribute = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet(vec![inet])]);
-        let change = change(name)?.append_extra_attribute(attribute);
+        let change = change(name)?.append_attribute(attribute);
         self.apply(change, || format!("set {} on {name}", switch.sysctl_name())).await
     }
 }

@@ -4,20 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use nix::errno::Errno;
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::packet_route::RouteNetlinkMessage::{DelLink, GetLink, GetNsId, NewLink, NewNsId, SetLink};
 use rtnetlink::packet_route::link::{
     AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InfoBridgePort, InfoKind, InfoPortData, LinkAttribute,
-    LinkExtentMask, LinkInfo, LinkMessage,
+    LinkExtMask, LinkInfo, LinkMessage,
 };
-use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
+use rtnetlink::packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use weft_desired::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_wire::MacAddr;
 
-use crate::net::netlink::{NetlinkResultExt, attribute};
+use crate::net::netlink::{NetlinkResultExt, attribute, reply};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
@@ -28,15 +26,15 @@ impl Netlink {
     /// A link of this name exists, or the kernel cannot create bridges.
     pub async fn add_bridge(&self, name: &str) -> Result<(), NetlinkError> {
         let bridge = LinkMessageBuilder::<LinkBridge>::new(checked_link_name(name)?).mcast_snooping(false).build();
-        let added = self.handle().link().add(bridge).execute().await;
+        let added = self.create(NewLink(bridge)).await;
         added.to(|| format!("add the bridge {name}"))
     }
 
     /// Recreates a deleted bridge, with its former index if that is still free.
     pub(crate) async fn add_bridge_again(&self, name: &str, index: Option<u32>) -> Result<(), NetlinkError> {
         if let Some(index) = index {
-            let bridge = LinkMessageBuilder::<LinkBridge>::new(checked_link_name(name)?).index(index);
-            let added = self.handle().link().add(bridge.build()).execute().await;
+            let bridge = LinkMessageBuilder::<LinkBridge>::new(checked_link_name(name)?).ifindex(index);
+            let added = self.create(NewLink(bridge.build())).await;
             if added.is_ok() {
                 return Ok(());
             }
@@ -50,7 +48,7 @@ impl Netlink {
     /// A link with one of these names exists, or the kernel cannot create veth pairs.
     pub async fn add_veth(&self, name: &str, peer: &str) -> Result<(), NetlinkError> {
         let pair = LinkVeth::new(checked_link_name(name)?, checked_link_name(peer)?).build();
-        let added = self.handle().link().add(pair).execute().await;
+        let added = self.create(NewLink(pair)).await;
         added.to(|| format!("add the veth pair {name} and {peer}"))
     }
 
@@ -59,8 +57,16 @@ impl Netlink {
         let Some(link) = self.find_link(name).await? else {
             return Ok(());
         };
-        let deleted = self.handle().link().del(link.header.index).execute().await;
-        deleted.to_unless(Errno::ENODEV, || format!("delete the link {name}"))
+        self.del_link_by_index(link.header.index, || format!("delete the link {name}")).await
+    }
+
+    /// Deletes the link with this index, if there is one.
+    pub(crate) async fn del_link_by_index(
+        &self,
+        index: u32,
+        action: impl FnOnce() -> String,
+    ) -> Result<(), NetlinkError> {
+        self.modify(DelLink(LinkUnspec::new_with_ifindex(index).build())).await.to_unless(Errno::ENODEV, action)
     }
 
     /// Moves a link into another namespace, where it is down and without addresses.
@@ -87,8 +93,7 @@ impl Netlink {
 
     /// Sets a link's group. The group of a container's host end identifies its bridge, so that it can be reconnected.
     pub(crate) async fn set_group(&self, name: &str, group: u32) -> Result<(), NetlinkError> {
-        let group = LinkAttribute::Group(group);
-        let change = change(name)?.append_extra_attribute(group);
+        let change = change(name)?.link_group(group);
         self.apply(change, || format!("set the group of the link {name}")).await
     }
 
@@ -140,8 +145,8 @@ impl Netlink {
 
     async fn set_name(&self, name: &str, new: &str) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
-        let change = LinkUnspec::new_with_index(index).name(checked_link_name(new)?).build();
-        self.handle().link().set(change).execute().await.to(|| format!("rename the link {name} to {new}"))
+        let change = LinkUnspec::new_with_ifindex(index).name(checked_link_name(new)?).build();
+        self.modify(SetLink(change)).await.to(|| format!("rename the link {name} to {new}"))
     }
 
     /// Sets a link's MAC address.
@@ -167,8 +172,7 @@ impl Netlink {
     /// # Errors
     /// There is no such link, or the alias is too long.
     pub async fn set_alias(&self, name: &str, alias: &str) -> Result<(), NetlinkError> {
-        let attribute = LinkAttribute::IfAlias(alias.to_owned());
-        let change = change(name)?.append_extra_attribute(attribute);
+        let change = change(name)?.alias(alias);
         self.apply(change, || format!("set the alias of the link {name}")).await
     }
 
@@ -187,7 +191,7 @@ impl Netlink {
         port: LinkMessageBuilder<LinkBridgePort>,
         action: impl FnOnce() -> String,
     ) -> Result<(), NetlinkError> {
-        self.handle().link().set_port(port.build()).execute().await.to(action)
+        self.modify(NewLink(port.build())).await.to(action)
     }
 
     /// Returns a link's MTU in bytes.
@@ -220,7 +224,7 @@ impl Netlink {
     pub async fn disable_ipv6_address_generation(&self, name: &str) -> Result<(), NetlinkError> {
         let mode = AfSpecInet6::AddrGenMode(In6AddrGenMode::None);
         let attribute = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(vec![mode])]);
-        let change = change(name)?.append_extra_attribute(attribute);
+        let change = change(name)?.append_attribute(attribute);
         match self.apply(change, || format!("turn automatic IPv6 addresses of {name} off")).await {
             Err(error) if error.errno() == Some(Errno::EAFNOSUPPORT) => Ok(()),
             result => result,
@@ -255,27 +259,22 @@ impl Netlink {
 
     /// Returns the id by which this namespace refers to another, if it has one.
     pub(crate) async fn namespace_id(&self, ns: &NetNs) -> Result<Option<i32>, NetlinkError> {
-        let mut query = NsidMessage::default();
-        query.attributes.push(NsidAttribute::Fd(ns.as_fd().as_raw_fd() as u32));
-        let reply = self
-            .request(RouteNetlinkMessage::GetNsId(query), 0)
-            .await
-            .to(|| "read the id of a network namespace".to_owned())?;
-        let Some(RouteNetlinkMessage::NewNsId(reply)) = reply else {
+        let mut query = NsIdMessage::default();
+        query.attributes.push(NsIdAttribute::Fd(ns.as_fd().as_raw_fd() as u32));
+        let reply = self.request(GetNsId(query), 0).await.to(|| "read the id of a network namespace".to_owned())?;
+        let Some(NewNsId(reply)) = reply else {
             return Ok(None);
         };
-        let id = attribute!(reply.attributes, NsidAttribute::Id(id) => *id);
+        let id = attribute!(reply.attributes, NsIdAttribute::Id(id) => *id);
         // The kernel reports -1 for a namespace without an id.
         Ok(id.filter(|id| *id >= 0))
     }
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
-        let links = self.dump(|handle| {
-            // Nothing reads the counters, and parsing them takes time.
-            let mask = vec![LinkExtentMask::SkipStats];
-            handle.link().get().set_filter_mask(AddressFamily::Unspec, mask).execute()
-        });
-        links.await.to(|| "list the links".to_owned())
+        // Nothing reads the counters, and parsing them takes time.
+        let mut query = LinkMessage::default();
+        query.attributes.push(LinkAttribute::ExtMask(LinkExtMask::SkipStats));
+        self.dump(GetLink(query), reply!(NewLink)).await.to(|| "list the links".to_owned())
     }
 
     pub(crate) async fn link(&self, name: &str) -> Result<LinkMessage, NetlinkError> {
@@ -284,16 +283,18 @@ impl Netlink {
     }
 
     pub(crate) async fn find_link(&self, name: &str) -> Result<Option<LinkMessage>, NetlinkError> {
-        let request = self.handle().link().get().match_name(checked_link_name(name)?);
-        let found = request.execute().try_next().await;
+        let found = self.get_link(LinkUnspec::new_with_name(checked_link_name(name)?)).await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {name}"))
     }
 
     /// Returns the link with this index, if there is one.
     pub(crate) async fn link_by_index(&self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
-        let request = self.handle().link().get().match_index(index);
-        let found = request.execute().try_next().await;
+        let found = self.get_link(LinkUnspec::new_with_ifindex(index)).await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {index}"))
+    }
+
+    async fn get_link(&self, query: LinkMessageBuilder<LinkUnspec>) -> Result<Option<LinkMessage>, rtnetlink::Error> {
+        Ok(self.request(GetLink(query.build()), 0).await?.and_then(reply!(NewLink)))
     }
 
     /// Applies a [`change`] to an existing link.
@@ -304,7 +305,7 @@ impl Netlink {
     ) -> Result<(), NetlinkError> {
         let change = change.build();
         let name = name_of(&change).to_owned();
-        match self.handle().link().set(change).execute().await.to(action) {
+        match self.modify(SetLink(change)).await.to(action) {
             Err(error) if error.errno() == Some(Errno::ENODEV) => Err(NetlinkError::NoLink(name)),
             result => result,
         }

@@ -3,22 +3,29 @@
 //! A [`Netlink`] stays bound to the network namespace in which its socket was opened. Invariant: every kernel error is
 //! returned with the attempted action and, if there is one, a remedy.
 
-use std::io;
 use std::sync::Arc;
 
-use futures_util::{StreamExt, TryStream, TryStreamExt};
+use futures_util::StreamExt;
 use nix::errno::Errno;
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use nix::libc::NETLINK_ROUTE;
+use rtnetlink::packet_core::{
+    ErrorMessage, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
+    NetlinkPayload,
+};
 use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::proto::{self, ConnectionHandle, NetlinkProtoError, NetlinkResponseStream};
+use rtnetlink::sys::SocketAddr;
 use thiserror::Error;
 use tokio::sync::Mutex;
+use tracing::debug;
 
 /// A netlink socket. Clones share it; it closes with the last one.
 ///
 /// A request that names a link fails with [`NetlinkError::NoLink`] if there is no such link.
 #[derive(Debug, Clone)]
 pub struct Netlink {
-    handle: rtnetlink::Handle,
+    /// `rtnetlink::Handle` would give up a dump whenever the table changes meanwhile, as it does on a busy host.
+    handle: ConnectionHandle<RouteNetlinkMessage>,
     /// A lock held during a dump, because the kernel refuses a second dump on the same socket with `EBUSY`.
     dumping: Arc<Mutex<()>>,
 }
@@ -28,7 +35,7 @@ pub struct Netlink {
 pub enum NetlinkError {
     /// The socket cannot be opened.
     #[error("cannot open a netlink socket: {0}")]
-    Open(#[source] io::Error),
+    Open(#[source] NetlinkProtoError),
     /// No link has this name.
     #[error("there is no link {0:?}")]
     NoLink(String),
@@ -57,46 +64,91 @@ impl Netlink {
     /// Opens a socket in the network namespace of this thread. It is served by a task on the current
     /// tokio runtime, so there must be one.
     pub fn new() -> Result<Self, NetlinkError> {
-        let (connection, handle, _) = rtnetlink::new_connection().map_err(NetlinkError::Open)?;
+        let (connection, handle, _) = proto::new_connection(NETLINK_ROUTE).map_err(NetlinkError::Open)?;
         tokio::spawn(connection);
         let dumping = Arc::default();
         Ok(Self { handle, dumping })
     }
 
-    pub(crate) fn handle(&self) -> &rtnetlink::Handle {
-        &self.handle
+    /// Adds an object to one of the kernel's tables. The kernel refuses with `EEXIST` if it is there already.
+    pub(crate) async fn create(&self, object: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
+        self.request(object, NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL).await.map(drop)
     }
 
-    /// Returns all entries of one of the kernel's tables. `request` is called once no other dump is running on this
-    /// socket.
-    pub(crate) async fn dump<S: TryStream>(
+    /// Adds an object, or replaces the one that is there.
+    pub(crate) async fn replace(&self, object: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
+        self.request(object, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE).await.map(drop)
+    }
+
+    /// Changes or deletes an object that exists.
+    pub(crate) async fn modify(&self, change: RouteNetlinkMessage) -> Result<(), rtnetlink::Error> {
+        self.request(change, NLM_F_ACK).await.map(drop)
+    }
+
+    /// Returns the entries of one of the kernel's tables that `select` takes from the replies; see [`reply`]. An entry
+    /// that the library cannot parse is left out, so that another program's exotic link or route does not stop weft.
+    pub(crate) async fn dump<T>(
         &self,
-        request: impl FnOnce(&rtnetlink::Handle) -> S,
-    ) -> Result<Vec<S::Ok>, S::Error> {
+        query: RouteNetlinkMessage,
+        select: impl Fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, rtnetlink::Error> {
         let _turn = self.dumping.lock().await;
-        request(&self.handle).try_collect().await
+        let mut replies = self.send(query, NLM_F_DUMP)?;
+        let mut entries = Vec::new();
+        while let Some(reply) = replies.next().await {
+            if let Err(NetlinkProtoError::MalformedMessage { error, .. }) = reply {
+                debug!(%error, "cannot parse an entry of a kernel table");
+            } else {
+                entries.extend(content_of(reply)?.and_then(&select));
+            }
+        }
+        Ok(entries)
     }
 
-    /// Sends a request that `rtnetlink` has no builder for. Returns the kernel's first reply, or `None` if the kernel
-    /// only acknowledges the request.
+    /// Returns the kernel's first reply to a request, or `None` if the kernel only acknowledges it.
     pub(crate) async fn request(
         &self,
         message: RouteNetlinkMessage,
         flags: u16,
     ) -> Result<Option<RouteNetlinkMessage>, rtnetlink::Error> {
+        self.send(message, flags)?.next().await.map_or(Ok(None), content_of)
+    }
+
+    fn send(
+        &self,
+        message: RouteNetlinkMessage,
+        flags: u16,
+    ) -> Result<NetlinkResponseStream<RouteNetlinkMessage>, rtnetlink::Error> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
-        let mut replies = self.handle.clone().request(request)?;
-        while let Some(reply) = replies.next().await {
-            if let NetlinkPayload::InnerMessage(message) = reply.payload {
-                return Ok(Some(message));
-            } else if let NetlinkPayload::Error(error) = reply.payload {
-                return Err(rtnetlink::Error::NetlinkError(error));
-            }
-        }
-        Ok(None)
+        let kernel = SocketAddr::new(0, 0);
+        self.handle.request(request, kernel).map_err(rtnetlink::Error::NetlinkProtoError)
     }
 }
+
+/// Returns the message in a reply, or the error that it reports. The end of a dump has no message.
+fn content_of(
+    reply: Result<NetlinkMessage<RouteNetlinkMessage>, NetlinkProtoError>,
+) -> Result<Option<RouteNetlinkMessage>, rtnetlink::Error> {
+    match reply.map_err(rtnetlink::Error::NetlinkProtoError)?.payload {
+        NetlinkPayload::InnerMessage(message) => Ok(Some(message)),
+        NetlinkPayload::Error(error) => Err(rtnetlink::Error::NetlinkError(error)),
+        NetlinkPayload::Done(done) if let Some(code @ ..0) = done.code => {
+            Err(rtnetlink::Error::NetlinkError(ErrorMessage::new(code, Vec::new(), done.extended_ack)))
+        }
+        NetlinkPayload::Done(_) | NetlinkPayload::Noop | NetlinkPayload::Overrun(_) | _ => Ok(None),
+    }
+}
+
+/// Evaluates to a function that returns the content of a reply of this kind, and `None` for any other.
+macro_rules! reply {
+    ($kind:ident) => {
+        |reply| {
+            if let rtnetlink::packet_route::RouteNetlinkMessage::$kind(content) = reply { Some(content) } else { None }
+        }
+    };
+}
+pub(crate) use reply;
 
 impl NetlinkError {
     /// Returns the kernel's error number, if there is one.
@@ -151,7 +203,7 @@ fn errno(error: &rtnetlink::Error) -> Option<Errno> {
     let rtnetlink::Error::NetlinkError(message) = error else {
         return None;
     };
-    message.code.map(|code| Errno::from_raw(code.get().wrapping_neg()))
+    Some(Errno::from_raw(message.code.wrapping_neg()))
 }
 
 /// Returns the advice that is appended to the message of an error; empty if there is none.
@@ -196,6 +248,29 @@ mod tests {
             let (links, routes) = tokio::join!(netlink.all_links(), second);
             assert!(links.unwrap().len() > 100);
             routes.unwrap().unwrap();
+        });
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn links_are_listed_while_others_come_and_go() {
+        testing::in_namespace(async |netlink, _| {
+            for number in 0..100 {
+                netlink.add_bridge(&format!("b{number}")).await.unwrap();
+            }
+            // Each new link makes the kernel mark a dump that is under way as interrupted.
+            let adder = std::thread::spawn(|| {
+                testing::runtime().block_on(async {
+                    let other = Netlink::new().unwrap();
+                    for number in 0..100 {
+                        other.add_veth(&format!("one{number}"), &format!("other{number}")).await.unwrap();
+                    }
+                });
+            });
+            while !adder.is_finished() {
+                assert!(netlink.all_links().await.unwrap().len() > 100);
+            }
+            adder.join().unwrap();
         });
     }
 

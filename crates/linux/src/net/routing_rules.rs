@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::RouteNetlinkMessage::NewRule;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use weft_api::Cidr;
 
@@ -48,9 +49,7 @@ pub(crate) async fn replace(
         }
     }
     for rule in missing {
-        let mut request = netlink.handle().rule().add();
-        *request.message_mut() = rule.message();
-        request.execute().await.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
+        netlink.create(NewRule(rule.message())).await.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
     }
     Ok(())
 }
@@ -68,8 +67,9 @@ impl Rule {
             is_ipv4: message.header.family == AddressFamily::Inet,
             from: attribute!(attributes, RuleAttribute::Source(addr) => *addr),
             to: attribute!(attributes, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
-            iif: attribute!(attributes, RuleAttribute::Iifname(name) => name.clone()),
-            source_port: attribute!(attributes, RuleAttribute::IpProtocol(protocol) => u8::from(*protocol))
+            iif: attribute!(attributes, RuleAttribute::IifName(name) => name.clone()),
+            source_port: attribute!(attributes, RuleAttribute::IpProtocol(protocol) => *protocol)
+                .and_then(|protocol| u8::try_from(protocol).ok())
                 .zip(attribute!(attributes, RuleAttribute::SourcePortRange(ports) => ports.start)),
             mark: attribute!(attributes, RuleAttribute::FwMark(mark) => *mark),
             mark_mask: attribute!(attributes, RuleAttribute::FwMask(mask) => *mask).filter(|mask| *mask != u32::MAX),
@@ -91,9 +91,9 @@ impl Rule {
             Some(RuleAttribute::Table(self.table)),
             self.from.map(RuleAttribute::Source),
             self.to.map(|to| RuleAttribute::Destination(to.addr())),
-            self.iif.map(RuleAttribute::Iifname),
+            self.iif.map(RuleAttribute::IifName),
             self.source_port.map(|(protocol, _)| RuleAttribute::IpProtocol(protocol.into())),
-            self.source_port.map(|(_, port)| RuleAttribute::SourcePortRange(RulePortRange { start: port, end: port })),
+            self.source_port.map(|(_, port)| RuleAttribute::SourcePortRange(RulePortRange::new(port, port))),
             self.mark.map(RuleAttribute::FwMark),
             self.mark_mask.map(RuleAttribute::FwMask),
             self.skips_default.then_some(RuleAttribute::SuppressPrefixLen(0)),

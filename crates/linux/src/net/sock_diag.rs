@@ -6,10 +6,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP};
+use nix::libc::{AF_INET, AF_INET6, IPPROTO_TCP, NETLINK_SOCK_DIAG};
 use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use rtnetlink::sys::Socket;
-use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 
 use super::message::{HEADER_LEN, Message, array};
 

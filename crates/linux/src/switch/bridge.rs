@@ -20,6 +20,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 
+use rtnetlink::packet_route::RouteNetlinkMessage::NewLink;
 use rtnetlink::packet_route::link::{
     BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkFlags, LinkInfo, LinkMessage,
 };
@@ -89,7 +90,7 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     }
     let link = netlink.link(name).await?;
     let index = link.header.index;
-    let changed = netlink.handle().link().change(settings_request(index, config.mac)).execute().await;
+    let changed = netlink.modify(NewLink(settings_request(index, config.mac))).await;
     changed.to(|| format!("set the bridge {name} up"))?;
     netlink.disable_ipv6_address_generation(name).await?;
     if let Err(error) = routers::ignore_advertisements(name) {
@@ -106,7 +107,7 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
 /// name is a rename, which fails on a link that is up.
 fn settings_request(index: u32, mac: MacAddr) -> LinkMessage {
     LinkMessageBuilder::<LinkBridge>::new_with_info_kind(InfoKind::Bridge)
-        .index(index)
+        .ifindex(index)
         .address(mac.to_bytes().to_vec())
         .mcast_snooping(false)
         .stp_state(BridgeStpState::Disabled)
@@ -122,7 +123,7 @@ pub(crate) fn is_configured_bridge(link: &LinkMessage, config: &BridgeConfig) ->
             && !options.contains(&InfoBridge::StpState(BridgeStpState::KernelStp))
     });
     link.header.flags.contains(LinkFlags::Up)
-        && !link.header.flags.contains(LinkFlags::Noarp)
+        && !link.header.flags.contains(LinkFlags::NoArp)
         && has_right_options
         && mac_of(link) == Some(config.mac)
         && mtu_of(link) == Some(config.mtu)
@@ -343,7 +344,7 @@ mod tests {
     fn an_existing_bridge_with_other_settings_is_reconfigured() {
         testing::in_namespace(async |netlink, _| {
             let other = LinkMessageBuilder::<LinkBridge>::new("weft").stp_state(BridgeStpState::KernelStp).build();
-            netlink.handle().link().add(other).execute().await.unwrap();
+            netlink.create(NewLink(other)).await.unwrap();
             netlink.set_up("weft").await.unwrap();
             ensure_bridge(&netlink, &config(9000)).await.unwrap();
             assert_configured(&netlink, 9000).await;

@@ -12,11 +12,12 @@
 use std::collections::BTreeMap;
 
 use nix::errno::Errno;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::RouteNetlinkMessage::{DelNeighbour, GetNeighbour, NewNeighbour};
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
-use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use weft_wire::MacAddr;
 
-use crate::net::netlink::{NetlinkResultExt, attribute};
+use crate::net::netlink::{NetlinkResultExt, attribute, reply};
 use crate::{Netlink, NetlinkError};
 
 /// Adds or replaces an externally learned entry, so that the bridge sends frames for `mac` out of `port`.
@@ -46,8 +47,9 @@ async fn replace_entry(
     state: NeighbourState,
 ) -> Result<(), NetlinkError> {
     let index = netlink.link_index(port).await?;
-    let request = netlink.handle().neighbours().add_bridge(index, &mac.to_bytes()).flags(flags).state(state).replace();
-    let added = request.execute().await;
+    let mut entry = entry(index, mac, flags);
+    entry.header.state = state;
+    let added = netlink.replace(NewNeighbour(entry)).await;
     added.to(|| format!("add a bridge entry for {mac} at {port}"))
 }
 
@@ -55,7 +57,7 @@ async fn replace_entry(
 pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     let index = netlink.link_index(port).await?;
     let entry = entry(index, mac, NeighbourFlags::Controller);
-    let deleted = netlink.handle().neighbours().del(entry).execute().await;
+    let deleted = netlink.modify(DelNeighbour(entry)).await;
     deleted.to_unless(Errno::ENOENT, || format!("delete the bridge entry for {mac} at {port}"))
 }
 
@@ -90,11 +92,9 @@ pub enum EntryKind {
 pub async fn fdb_find(netlink: &Netlink, bridge: &str, mac: MacAddr) -> Result<Option<EntryKind>, NetlinkError> {
     let index = netlink.link_index(bridge).await?;
     let entry = entry(index, mac, NeighbourFlags::Own);
-    let response = netlink
-        .request(RouteNetlinkMessage::GetNeighbour(entry), 0)
-        .await
-        .to_unless(Errno::ENOENT, || format!("ask {bridge} for {mac}"))?;
-    let Some(RouteNetlinkMessage::NewNeighbour(entry)) = response else {
+    let response =
+        netlink.request(GetNeighbour(entry), 0).await.to_unless(Errno::ENOENT, || format!("ask {bridge} for {mac}"))?;
+    let Some(NewNeighbour(entry)) = response else {
         return Ok(None);
     };
     let state = entry.header.state;
@@ -142,11 +142,9 @@ pub(crate) async fn dump_entries(
     netlink: &Netlink,
     action: impl FnOnce() -> String,
 ) -> Result<Vec<NeighbourMessage>, NetlinkError> {
-    let entries = netlink.dump(|handle| {
-        let request = handle.neighbours().get();
-        request.set_address_family(AddressFamily::Bridge).execute()
-    });
-    entries.await.to(action)
+    let mut query = NeighbourMessage::default();
+    query.header.family = AddressFamily::Bridge;
+    netlink.dump(GetNeighbour(query), reply!(NewNeighbour)).await.to(action)
 }
 
 /// Returns whether an entry was configured rather than learned.
@@ -161,7 +159,7 @@ pub(crate) fn mac_of(entry: &NeighbourMessage) -> Option<MacAddr> {
 }
 
 /// The state of an entry that does not age, which `bridge fdb` shows as "static".
-const STATIC: NeighbourState = NeighbourState::Noarp;
+const STATIC: NeighbourState = NeighbourState::NoArp;
 const EXTERNALLY_LEARNED: NeighbourFlags = NeighbourFlags::Controller.union(NeighbourFlags::ExtLearned);
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteNextHopAttribute, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
 
@@ -115,7 +115,7 @@ fn applies_to_own_packets(rule: &RuleMessage) -> bool {
     let has_selector = rule.attributes.iter().any(|attribute| {
         matches!(
             attribute,
-            RuleAttribute::FwMark(_) | RuleAttribute::Source(_) | RuleAttribute::Iifname(_) | RuleAttribute::Oifname(_)
+            RuleAttribute::FwMark(_) | RuleAttribute::Source(_) | RuleAttribute::IifName(_) | RuleAttribute::OifName(_)
         )
     });
     rule.header.flags.contains(RuleFlags::Invert) || !has_selector
@@ -124,12 +124,10 @@ fn applies_to_own_packets(rule: &RuleMessage) -> bool {
 /// Returns whether a route, or any hop of a multipath route, has a gateway.
 fn has_gateway(route: &RouteMessage) -> bool {
     let hops = attribute!(route.attributes, RouteAttribute::MultiPath(hops) => hops);
-    let hop_attributes = hops.into_iter().flatten().flat_map(|hop| &hop.attributes);
-    route
-        .attributes
-        .iter()
-        .chain(hop_attributes)
-        .any(|attribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_)))
+    let mut of_hops = hops.into_iter().flatten().flat_map(|hop| &hop.attributes);
+    route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_) | RouteAttribute::Via(_)))
+        || of_hops
+            .any(|attribute| matches!(attribute, RouteNextHopAttribute::Gateway(_) | RouteNextHopAttribute::Via(_)))
 }
 
 /// The shortest prefix of a route that can overlap. A shorter one is a default route or a part of one: a VPN has

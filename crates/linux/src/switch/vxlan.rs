@@ -19,6 +19,7 @@
 use std::net::Ipv4Addr;
 
 use nix::errno::Errno;
+use rtnetlink::packet_route::RouteNetlinkMessage::{DelNeighbour, NewLink, NewNeighbour};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkFlags, LinkInfo, LinkMessage, VxlanDf};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -157,18 +158,13 @@ pub async fn send_to(
     (host, port): (Ipv4Addr, u16),
 ) -> Result<(), NetlinkError> {
     let index = netlink.link_index(name).await?;
-    let mut request = netlink
-        .handle()
-        .neighbours()
-        .add_bridge(index, &mac.to_bytes())
-        .flags(NeighbourFlags::Own)
-        // An entry that is not permanent ages out, whatever its other flags.
-        .state(NeighbourState::Other(PERMANENT_NOARP))
-        .destination(host.into())
-        .replace();
-    let message = request.message_mut();
-    message.attributes.push(NeighbourAttribute::Port(port));
-    let added = request.execute().await;
+    let mut entry = fdb::entry(index, mac, NeighbourFlags::Own);
+    // An entry that is not permanent ages out, whatever its other flags. The kernel needs both of these.
+    entry.header.state = NeighbourState::Permanent | NeighbourState::NoArp;
+    entry
+        .attributes
+        .extend([NeighbourAttribute::Destination(NeighbourAddress::Inet(host)), NeighbourAttribute::Port(port)]);
+    let added = netlink.replace(NewNeighbour(entry)).await;
     added.to(|| format!("make {name} send frames for {mac} to {host}"))
 }
 
@@ -178,7 +174,7 @@ pub async fn forget(netlink: &Netlink, name: &str, mac: MacAddr) -> Result<(), N
         return Ok(());
     };
     let entry = fdb::entry(link.header.index, mac, NeighbourFlags::Own);
-    let deleted = netlink.handle().neighbours().del(entry).execute().await;
+    let deleted = netlink.modify(DelNeighbour(entry)).await;
     deleted.to_unless(Errno::ENOENT, || format!("delete the entry for {mac} from {name}"))
 }
 
@@ -210,7 +206,7 @@ async fn create(netlink: &Netlink, config: &VxlanConfig) -> Result<(), NetlinkEr
     for setting in settings(config) {
         device = device.append_info_data(setting);
     }
-    let added = netlink.handle().link().add(device.build()).execute().await;
+    let added = netlink.create(NewLink(device.build())).await;
     added.to(|| format!("add the VXLAN {name}; `modprobe vxlan` may help"))
 }
 
@@ -249,8 +245,6 @@ fn settings_of(link: &LinkMessage) -> Option<&Vec<InfoVxlan>> {
 /// The device's MTU. Super-frames pass whole, and are segmented to fit the container's MTU when they leave the host.
 const MTU: u32 = 65_535;
 const TTL: u8 = 64;
-/// The state of the device's entries: `NUD_PERMANENT | NUD_NOARP` in linux/neighbour.h. The kernel needs both flags.
-const PERMANENT_NOARP: u16 = 0x80 | 0x40;
 
 #[cfg(test)]
 mod tests {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use nix::errno::Errno;
+use rtnetlink::packet_route::RouteNetlinkMessage::NewRoute;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
 use weft_api::Cidr;
 
@@ -61,11 +62,11 @@ pub async fn tune(ns: &NetNs, ifname: &str, port: &str, tuning: Tuning) -> Resul
         for (subnet, gateway, options) in tuning.routes {
             let route =
                 Route { table: options.table.unwrap_or(MAIN_TABLE), ..Route::new(subnet, Some(gateway), index) };
-            let metrics = options.mtu.map(RouteMetric::Mtu).into_iter().chain(options.advmss.map(RouteMetric::Advmss));
+            let metrics = options.mtu.map(RouteMetric::Mtu).into_iter().chain(options.advmss.map(RouteMetric::AdvMss));
             let mut message = route.message();
             message.attributes.extend(options.priority.map(RouteAttribute::Priority));
             message.attributes.push(RouteAttribute::Metrics(metrics.collect()));
-            let added = inside.handle().route().add(message).execute().await;
+            let added = inside.create(NewRoute(message)).await;
             added.to_unless(Errno::EEXIST, || format!("add the route {route}"))?;
         }
         Ok(())

@@ -54,7 +54,7 @@ impl Membership {
     /// Reads the groups of a link in this thread's network namespace.
     pub(super) fn of(link: &LinkMessage) -> Self {
         // A bridge, a multicast router and `tcpdump` all open the filter.
-        let is_open = link.header.flags.contains(LinkFlags::Allmulti)
+        let is_open = link.header.flags.contains(LinkFlags::AllMulti)
             || link.attributes.iter().any(|attribute| {
                 matches!(attribute, LinkAttribute::Promiscuity(1..) | LinkAttribute::AllMulticast(1..))
             });

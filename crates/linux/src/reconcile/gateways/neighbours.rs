@@ -49,14 +49,15 @@ impl Neighbours {
         let mut message = message(neighbour);
         let state = match netlink.request(RouteNetlinkMessage::GetNeighbour(message.clone()), 0).await {
             Ok(Some(RouteNetlinkMessage::NewNeighbour(found))) => found.header.state,
-            _ => NeighbourState::None,
+            _ => NeighbourState::empty(),
         };
-        if [NeighbourState::Permanent, NeighbourState::Noarp].contains(&state) {
+        if [NeighbourState::Permanent, NeighbourState::NoArp].contains(&state) {
             self.current.insert(neighbour, (Presence::Unknown, None));
             return Presence::Unknown;
         }
 
-        let is_unresolved = [NeighbourState::None, NeighbourState::Incomplete, NeighbourState::Failed].contains(&state);
+        let is_unresolved =
+            [NeighbourState::empty(), NeighbourState::Incomplete, NeighbourState::Failed].contains(&state);
         let (presence, silent_since) = if is_unresolved {
             message.header.flags = NeighbourFlags::Use;
             let since = previous.and_then(|(_, since)| *since).unwrap_or_else(Instant::now);

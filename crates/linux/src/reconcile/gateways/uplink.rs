@@ -201,7 +201,7 @@ impl HostRoutes {
 
         let index = link.header.index;
         let has_neighbours =
-            !link.header.flags.intersects(LinkFlags::Noarp | LinkFlags::Loopback | LinkFlags::Pointopoint);
+            !link.header.flags.intersects(LinkFlags::NoArp | LinkFlags::Loopback | LinkFlags::PointToPoint);
         Ok(OuterLink {
             name: name_of(link).to_owned(),
             index,

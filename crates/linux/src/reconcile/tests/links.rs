@@ -32,7 +32,7 @@ async fn wait_until_repaired(host: &Host, after: &str) {
         let addresses = netlink.list_addresses(BRIDGE).await?;
         Ok::<_, NetlinkError>(
             is_configured_bridge(&bridge, &config)
-                && !bridge.header.flags.contains(LinkFlags::Noarp)
+                && !bridge.header.flags.contains(LinkFlags::NoArp)
                 && is_router_port(&tap, index)
                 && end.is_none_or(|end| is_container_port(&end, index, 1376))
                 && addresses.contains(&"10.32.0.9/12".parse().unwrap())
