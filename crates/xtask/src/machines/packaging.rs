@@ -15,10 +15,12 @@ impl Site<'_> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.upload(&project_root().join("Dockerfile"), "weft/")?;
         // There is no registry, so the Dockerfile's base image is made from the machine's own files. Docker's programs
-        // are left out, since an emulated processor takes minutes to hash them.
-        last.sh("tar -C / -c --exclude 'usr/*bin/docker*' --exclude 'usr/bin/containerd*' --exclude usr/bin/ctr \
+        // are left out, since an emulated processor takes minutes to hash them. The rest can still take over five.
+        last.run(
+            "tar -C / -c --exclude 'usr/*bin/docker*' --exclude 'usr/bin/containerd*' --exclude usr/bin/ctr \
                  bin sbin lib lib64 usr/bin usr/sbin usr/lib64 usr/lib/x86_64-linux-gnu etc 2>/dev/null | \
-                 docker import - debian:bookworm-slim")?;
+                 docker import - debian:bookworm-slim",
+        )?;
         // The machine has the built program, and would take hours to compile it.
         last.sh(
             "printf 'FROM alpine\\nRUN echo : >/bin/cargo && chmod +x /bin/cargo' | docker build -t rust:1-bookworm -",
