@@ -8,10 +8,11 @@ use crate::{run, words};
 
 /// Returns the path of the weft that cargo built with this test.
 pub fn built() -> &'static str {
-    // Cargo passes the path only to the tests of weft's own package. It puts them in `deps`, beside the program.
+    // Cargo passes the path only to the tests of weft's own package. It puts all tests below the program's folder.
     static PATH: LazyLock<String> = LazyLock::new(|| {
         let test = env::current_exe().unwrap();
-        test.parent().unwrap().with_file_name("weft").to_str().unwrap().to_owned()
+        let program = test.ancestors().map(|folder| folder.join("weft")).find(|path| path.is_file());
+        program.expect("weft is not built: run `cargo build`").to_str().unwrap().to_owned()
     });
     &PATH
 }

@@ -24,15 +24,16 @@ const PROGRAMS: [&str; 4] = ["weft_linux", "weft_dataplane", "weft_engines", "ne
 pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
     let xtask = own_program()?;
     let record = built(suite::BUILD_MESSAGES)?;
-    machine.sh(&format!("mkdir -p {0}/deps {0}/examples; mv /usr/local/bin/weft {0}", built("debug")?.display()))?;
+    machine.sh(&format!("mkdir -p {0}/examples; mv /usr/local/bin/weft {0}", built("debug")?.display()))?;
 
     machine.upload_stripped(&xtask, &xtask.to_string_lossy())?;
     for message in test_list::build("")?.lines() {
         if let Some(program) =
             Program::from_message(message).filter(|program| PROGRAMS.contains(&program.name.as_str()))
         {
-            machine.upload_stripped(&program.path, &program.path.to_string_lossy())?;
-            machine.sh(&format!("mkdir -p {}; echo '{message}' >>{}", program.folder.display(), record.display()))?;
+            let (path, folder) = (program.path.to_string_lossy(), program.folder.display());
+            machine.sh(&format!("mkdir -p $(dirname {path}) {folder}; echo '{message}' >>{}", record.display()))?;
+            machine.upload_stripped(&program.path, &path)?;
         }
     }
     // The image has Docker, which loads the module.
