@@ -217,6 +217,10 @@ impl Watch {
     /// which the router wants the next report, if any.
     async fn reconcile(&mut self, docker: &Docker) -> anyhow::Result<Option<Duration>> {
         let ended = self.just_ended();
+        // A rename is applied once, so the records must be newer than its event: they have the name to be replaced.
+        if let Ok(mut events) = self.events.lock() {
+            self.naming.add_former_names(std::mem::take(&mut events.renamed));
+        }
         // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
         let records = self.router.endpoints().await?;
         let links = Netlink::new()?;
@@ -228,8 +232,7 @@ impl Watch {
             container.running &= !ended.contains(&container.id);
         }
 
-        if let Ok(mut events) = self.events.lock() {
-            self.naming.add_former_names(std::mem::take(&mut events.renamed));
+        if let Ok(events) = self.events.lock() {
             self.labelling.signals.clone_from(&events.signals);
         }
         // The claims come first, since Docker is slow to describe a container that is starting.

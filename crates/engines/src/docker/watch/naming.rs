@@ -108,17 +108,18 @@ impl Naming {
     /// Returns the Docker names that an attached container had before this reconciliation. `names` are its current
     /// Docker names, and `held` its records in the router.
     fn previous_names(&self, id: &ContainerId, names: &[String], held: &[&NameRecord], domain: &str) -> Vec<String> {
-        let former_names = self.former.get(id);
+        let former: Vec<String> = (self.former.get(id).into_iter().flatten())
+            .flat_map(|name| of_container(&DockerNames { name: name.clone(), ..DockerNames::default() }, domain))
+            .collect();
+        let holds = |name: &String| held.iter().any(|record| record.name == *name);
         let mut previous = match self.previous.get(id) {
-            Some(previous) => previous.clone(),
+            Some(seen) if former.iter().all(|name| seen.contains(name) || !holds(name)) => seen.clone(),
             // A container seen for the first time lacks any of its Docker names on purpose, unless it was renamed.
-            None if former_names.is_none() => names.to_vec(),
-            None => names.iter().filter(|name| held.iter().any(|record| record.name == **name)).cloned().collect(),
+            None if former.is_empty() => names.to_vec(),
+            // It was never seen under the name that it was attached with.
+            Some(_) | None => names.iter().filter(|name| holds(name)).cloned().collect(),
         };
-        for name in former_names.into_iter().flatten() {
-            let former = DockerNames { name: name.clone(), ..DockerNames::default() };
-            previous.extend(of_container(&former, domain));
-        }
+        previous.extend(former);
         previous
     }
 

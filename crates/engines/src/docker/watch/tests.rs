@@ -235,6 +235,37 @@ fn an_attached_container_follows_docker_renames_unless_named_by_hand() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_rename_is_followed_when_the_container_was_first_seen_under_its_new_name() {
+    for is_renamed_during_the_check in [false, true] {
+        on_a_host(move || async move {
+            let router = FakeRouter::start();
+            let docker = FakeDocker::start();
+            let mut watch = Watch::new(router.client.clone());
+            let api = docker.open().await;
+            interface("weftpl1", WEB).await;
+            docker.put(WEB, "old", true, "");
+            let addr = IpAddr::from([10, 32, 0, 1]);
+            let name = AddName { name: "web.weft.local".to_owned(), container: id(WEB), addr };
+            let events = Arc::clone(&watch.events);
+            let announce = || events.lock().unwrap().record(Event::Renamed(id(WEB), "web".to_owned()));
+            if is_renamed_during_the_check {
+                // The check has asked for the router's records before the attach registered the name.
+                let (checked, ()) = tokio::join!(biased; watch.reconcile(&api), async { announce() });
+                checked.unwrap();
+                router.client.add_name(&name).await.unwrap();
+            } else {
+                router.client.add_name(&name).await.unwrap();
+                watch.reconcile(&api).await.unwrap();
+                announce();
+            }
+            watch.reconcile(&api).await.unwrap();
+            assert_eq!(router.names(), [("old.weft.local".to_owned(), addr)], "{is_renamed_during_the_check}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_container_that_docker_restarts_is_attached_as_it_was() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();
