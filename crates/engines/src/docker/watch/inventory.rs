@@ -50,7 +50,10 @@ impl Inventory {
             if !is_wanted {
                 continue;
             }
-            let details = match self.containers.remove(container) {
+            // A container that is renamed and back may have been inspected in between, while its entry stays the same.
+            let cached =
+                self.containers.remove(container).filter(|details| details.names.name == container.short_name());
+            let details = match cached {
                 Some(details) => details,
                 None => match docker.inspect(container.id.as_str()).await {
                     // The container was removed meanwhile.

@@ -266,6 +266,26 @@ fn a_rename_is_followed_when_the_container_was_first_seen_under_its_new_name() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_name_that_a_container_had_only_between_list_and_inspect_does_not_stay() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
+        let mut watch = Watch::new(router.client.clone());
+        let api = docker.open().await;
+        interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
+        let has = |name: &str| router.names().iter().any(|(held, _)| *held == format!("{name}.weft.local"));
+        docker.put(WEB, "web", true, "10.32.0.7");
+        // The list reads `Names`, and an inspection reads `Name`.
+        docker.contents().containers.get_mut(WEB).unwrap()["Name"] = "/brief".into();
+        watch.reconcile(&api).await.unwrap();
+        docker.put(WEB, "web", true, "10.32.0.7");
+        watch.reconcile(&api).await.unwrap();
+        assert!(has("web") && !has("brief"), "{:?}", router.names());
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_container_that_docker_restarts_is_attached_as_it_was() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();
