@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::monitoring::Load;
 use weft_desired::{Part, ServiceRules};
-use weft_peer::{Failure, HostWarning, Input, Situation, Usage};
+use weft_peer::{Failure, HostWarning, Input, Situation, Usage, UsageCounter};
 use weft_settings::Settings;
 
 use super::{Daemon, Handle};
@@ -71,6 +71,7 @@ impl Facts {
 struct Reviewer {
     totals: Totals,
     version: u64,
+    usage: UsageCounter,
     new_usage: Option<Usage>,
     backends: Backends,
     warnings: BTreeSet<HostWarning>,
@@ -80,7 +81,7 @@ impl Reviewer {
     fn review(&mut self, facts: Facts) -> Vec<Input> {
         let mut inputs = vec![Input::Load(facts.totals.load_since(replace(&mut self.totals, facts.totals)))];
         if replace(&mut self.version, facts.version) != facts.version {
-            self.new_usage = Some(facts.situation.usage());
+            self.new_usage = Some(self.usage.count(&facts.situation));
             self.backends.set_services(&facts.services.unwrap_or_default());
         }
         let mut warnings =

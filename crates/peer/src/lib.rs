@@ -72,7 +72,7 @@ use weft_wire::{PeerName, PeerUid};
 
 pub use weft_gossip::Capability;
 
-pub use self::changes::{Batch, Plan, Situation, Usage};
+pub use self::changes::{Batch, Plan, Situation, Usage, UsageCounter};
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::endpoints::{EndpointCommands, check_labels};

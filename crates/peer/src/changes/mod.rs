@@ -25,7 +25,7 @@ use weft_wire::PeerName;
 
 pub use self::consequences::Plan;
 pub use self::situation::Situation;
-pub use self::usage::Usage;
+pub use self::usage::{Usage, UsageCounter};
 use crate::host_message::DECIDED;
 use crate::io::Outcome;
 use crate::objects::{Decided, Edit, Objects};
