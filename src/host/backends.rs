@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::service::Protocol;
 use weft_desired::ServiceRules;
 use weft_desired::policy::ContainerList;
-use weft_desired::service::balance;
+use weft_desired::service::{Service, balance};
 use weft_linux::container::inside;
 use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::system::executor::block_on;
@@ -25,7 +26,13 @@ const TARGETS_PER_REVIEW: usize = 8;
 
 /// What is known of the sockets of local backends.
 #[derive(Default)]
-pub(crate) struct Backends(BTreeMap<Target, Finding>);
+pub(crate) struct Backends {
+    targets: BTreeMap<Target, Finding>,
+    /// The services from which the targets were found.
+    services: Vec<Arc<Service>>,
+    /// The containers of this host from which the targets were found.
+    local: ContainerList,
+}
 
 /// A socket that a service expects.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,9 +56,14 @@ struct Finding {
 impl Backends {
     /// Follows a change of the services or their backends.
     pub(crate) fn set_services(&mut self, rules: &ServiceRules) {
-        let mut before = std::mem::take(&mut self.0);
         let local =
             ContainerList::from(Vec::from_iter(rules.reachable.iter().filter(|one| one.port.is_some()).cloned()));
+        // Most changes are on other hosts, and the search takes time in proportion to services times containers.
+        if self.services == rules.services && self.local == local {
+            return;
+        }
+
+        let mut before = std::mem::take(&mut self.targets);
         for service in &rules.services {
             let backends = balance(service, &local, &ContainerList::default()).backends;
             for container in local.iter() {
@@ -67,10 +79,12 @@ impl Backends {
                         protocol: wanted.protocol,
                         socket: (*addr, wanted.target).into(),
                     };
-                    self.0.entry(target).or_insert_with_key(|target| before.remove(target).unwrap_or_default());
+                    self.targets.entry(target).or_insert_with_key(|target| before.remove(target).unwrap_or_default());
                 }
             }
         }
+        self.services.clone_from(&rules.services);
+        self.local = local;
     }
 
     /// Reads the sockets that were read longest ago, and returns a warning for each service that misses one.
@@ -80,14 +94,14 @@ impl Backends {
         paused_ports: &BTreeSet<String>,
         now: Instant,
     ) -> Vec<HostWarning> {
-        let mut all = Vec::from_iter(&mut self.0);
+        let mut all = Vec::from_iter(&mut self.targets);
         all.sort_by_key(|(_, finding)| finding.read_at);
         let (faulty, fine): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, finding)| finding.fault.is_some());
         let due = [faulty, fine].into_iter().flat_map(|targets| targets.into_iter().take(TARGETS_PER_REVIEW));
         read(due.collect(), situation, paused_ports, now);
 
         let mut faults = BTreeMap::new();
-        for (target, finding) in &self.0 {
+        for (target, finding) in &self.targets {
             let patience = if finding.has_started { GAP_TIME } else { START_TIME };
             if let Some((_, why)) =
                 finding.fault.as_ref().filter(|(since, _)| finding.read_at >= Some(*since + patience))
