@@ -99,6 +99,8 @@ impl TableWriter {
             Some(table) => match listing::generation(&socket) {
                 Ok(generation) => {
                     let is_verified = match is_touched {
+                        // No other program can change an owned table.
+                        _ if was_owner => verified_at.is_some(),
                         Some(is_touched) => verified_at.is_some() && !is_touched,
                         // Without a subscription, any transaction in the namespace may have changed the table.
                         None => verified_at == Some(generation),
