@@ -62,7 +62,8 @@ impl Membership {
     }
 }
 
-/// Reads a link's lines in the kernel's table, such as `2 ethwe 1 0 01005e000001`.
+/// Reads a link's lines in the kernel's table, such as `2 ethwe 1 0 01005e000001`. They follow each other, so those of
+/// later links, such as a host's hundreds of ports, are not read.
 fn read_filter(link: &str) -> Option<BTreeSet<MacAddr>> {
     let mut groups = BTreeSet::new();
     for line in BufReader::new(File::open("/proc/thread-self/net/dev_mcast").ok()?).lines() {
@@ -70,6 +71,8 @@ fn read_filter(link: &str) -> Option<BTreeSet<MacAddr>> {
         let mut fields = line.split_ascii_whitespace();
         if fields.nth(1) == Some(link) && groups.len() <= MAX_GROUPS {
             groups.insert(MacAddr::from_bytes(unhex(fields.nth(2)?)?.try_into().ok()?));
+        } else if !groups.is_empty() {
+            break;
         }
     }
     Some(groups)
