@@ -3,6 +3,7 @@
 //! A published port consists of a gateway's two halves. Each host that publishes has an inner (ingress) address of its
 //! own, from which it passes connections on, and one host at a time has the outer (floating) address, if there is one.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -123,8 +124,9 @@ impl Services {
         let us = allocator.mesh.name();
         let is_added =
             |name: &str| objects.get::<Service>(name).is_some() || objects.get::<OutsideName>(name).is_some();
-        let object_addresses: BTreeMap<IpAddr, ContainerId> =
-            objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect();
+        // Only the records of declared services need these.
+        let object_addresses: LazyCell<BTreeMap<IpAddr, ContainerId>, _> =
+            LazyCell::new(|| objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect());
         containers.declared.merge_records(allocator.mesh, |name, addr| {
             allocator.is_container_address(addr)
                 || object_addresses.get(&addr).is_some_and(|id| holder(Kind::Service, name).is_ok_and(|own| own != *id))

@@ -205,12 +205,14 @@ impl Sources<'_> {
     fn container_ports(&self, publishing: Option<&Publishing>) -> BTreeMap<String, ContainerPort> {
         let had_gateways = self.objects.ever_had(Kind::Gateway);
         let publishing = if self.objects.ever_had(Kind::Service) { publishing } else { None };
+        let needs_labels =
+            !self.derived.selectors.gateways.is_empty() || publishing.is_some_and(|host| !host.services.is_empty());
         let mut ports = BTreeMap::new();
         for interface in self.containers.endpoints.interfaces() {
             let network = interface.key.map(|(network, _)| network);
             let mut port = ContainerPort { network, mac: interface.mac, routes: None, return_routes: None };
             if interface.is_routed(self.config) && (had_gateways || publishing.is_some()) {
-                let labels = self.containers.labels(&interface.container);
+                let labels = if needs_labels { self.containers.labels(&interface.container) } else { None };
                 let addresses = &interface.addresses;
                 if had_gateways {
                     port.routes = Some(gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), addresses));
