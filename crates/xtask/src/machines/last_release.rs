@@ -40,6 +40,9 @@ const REPLACE_BRIDGE: &str = r#"remedy=$(weft check --local | sed -n 's/.*To rep
 
 /// The changelog's step for going back from a new gateway bridge.
 const REMOVE_BRIDGE: &str = "docker stop $(docker ps -q); docker network rm docker_gwbridge";
+/// The changelog's condition for starting the containers again. Until it holds, Docker and the last release may both try
+/// to create the bridge.
+const HAS_BRIDGE: &str = "docker network ls | grep docker_gwbridge";
 
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
@@ -76,6 +79,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
 
     for machine in &machines {
         go_back(machine, &manual, REMOVE_BRIDGE)?;
+        machine.wait("the last release has created its bridge", START_TIMEOUT, HAS_BRIDGE)?;
         machine.sh("cd shop; docker compose start $(hostname) client")?;
         wait_until_answered(&machines)?;
     }
