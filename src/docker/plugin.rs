@@ -30,7 +30,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_engines::docker::driver::{self, Plugin, PluginResponse, Role};
+use weft_engines::docker::driver::{self, Plugin, PluginResponse, Role, Tenure};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::{absent_plugin, watch};
 use weft_linux::container::docker_queries::EarlyRedirects;
@@ -112,8 +112,10 @@ async fn serve_docker(
     }
     let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose();
     let for_bridges = for_bridges.with_context(|| format!("cannot make a socket beside {}", path.display()))?;
+    let predecessor = own_socket::listening_process(path);
     let (listener, inode) =
         listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
+    let tenure = Tenure::begin(path.clone(), inode, predecessor);
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
     if let Err(error) = absent_plugin::remove_all() {
@@ -121,7 +123,7 @@ async fn serve_docker(
     }
     let router = Client::new(&config.router);
     let network = docker_network(weave::is_called_as_weave());
-    let plugin = Plugin::new(router.patient(), role);
+    let plugin = Plugin::new(router.patient(), role).with_tenure(tenure.clone());
     let plugin = if role == Role::Host { plugin.with_address_book(&config.state_dir) } else { plugin };
     let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
@@ -133,7 +135,7 @@ async fn serve_docker(
     }
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
-    let lost = || wait_until_replaced(path.clone(), inode);
+    let lost = || tenure.clone().wait_for_end();
     let calls = serve_calls(listener, Router::new().fallback(call), Arc::clone(&plugin), lost());
     let for_bridges = async {
         match for_bridges {
@@ -279,14 +281,6 @@ fn link(socket: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns when the socket is no longer ours.
-async fn wait_until_replaced(path: PathBuf, inode: u64) {
-    let mut checks = tokio::time::interval(SOCKET_CHECK_INTERVAL);
-    while fs::metadata(&path).is_ok_and(|file| file.ino() == inode) {
-        checks.tick().await;
-    }
-}
-
 /// Returns the name of the Docker network that is created automatically.
 pub fn docker_network(uses_weave_names: bool) -> &'static str {
     if uses_weave_names { weave::NAME } else { driver::DOCKER_NETWORK }
@@ -391,8 +385,6 @@ fn forwarded_log() -> io::Result<OwnedFd> {
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 /// The longest request, in bytes; real ones are a few hundred.
 const MAX_BODY: usize = 1 << 20;
-/// The interval at which the plugin checks that it still owns its socket.
-const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a plugin whose socket was deleted goes on with a replacement of the gateway bridge.
 pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const SUPERVISOR: Supervisor = Supervisor {

@@ -1,6 +1,7 @@
 //! The life of Docker's gateway bridge: its separation, its IPv6, and its replacement after release 0.4.0.
 
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
@@ -21,6 +22,8 @@ const SUBNETS: &str = "docker network inspect -f '{{range .IPAM.Config}}{{.Subne
 const CREATE: &str = "docker network create -d weft --ipam-driver weft";
 const SERVER: &str = "--stop-signal KILL busybox sh -c 'echo hello >/tmp/index.html; exec httpd -f -h /tmp'";
 const UPGRADE: &str = "install /run/next /usr/local/bin/weft && weft restart";
+/// The plugin's socket, below `/run`.
+const PLUGIN_SOCKET: &str = "docker/plugins/weft.sock";
 
 #[test]
 #[ignore = "needs the last release"]
@@ -125,13 +128,10 @@ fn containers_stay_apart_with_any_address_after_a_reboot_and_after_a_flush_witho
 #[test]
 fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
     let bed = Bed::up(1);
-    let run = bed.disk(HOST).join("run");
-    let listener = UnixListener::bind(run.join("relay.sock")).unwrap();
-    thread::spawn(move || {
-        for caller in listener.incoming().flatten() {
-            let run = run.clone();
-            thread::spawn(move || relay_to_docker(caller, &run));
-        }
+    start_relay(&bed, |run| {
+        let socket = run.join(PLUGIN_SOCKET);
+        eventually("the reset ends the plugin", COMMAND_TIMEOUT, || ensure(!socket.exists(), "its socket exists"));
+        thread::sleep(Duration::from_secs(2));
     });
     bed.sh(HOST, "weft launch --docker-socket /run/relay.sock");
     wait_for_weft_network(&bed, HOST);
@@ -145,18 +145,64 @@ fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
     assert!(!left.contains("gwbridge"), "{left}");
 }
 
-/// Relays a call to Docker. If the file `creation` exists, the creation of a network is held back until the plugin has
-/// had time to notice a reset, and that file shows the progress.
-fn relay_to_docker(mut caller: UnixStream, run: &Path) -> io::Result<u64> {
+#[test]
+#[ignore = "needs the last release"]
+fn the_newest_plugin_creates_the_bridge_though_its_predecessor_is_quicker() {
+    let bed = Bed::up(1);
+    launch_0_4_0(&bed);
+    wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
+    start_relay(&bed, |_| thread::sleep(Duration::from_millis(500)));
+    bed.sh(HOST, "echo armed >/run/creation");
+    let launch_slowly = |program: &str| {
+        delay_exit_of_plugin(&bed);
+        bed.sh(HOST, &format!("weft stop && {program} launch --docker-socket /run/relay.sock"));
+    };
+
+    launch_slowly("/run/next");
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+    wait_for_text(&bed, HOST, "/run/next check", "all is well");
+
+    bed.sh(HOST, "weft stop && /run/next launch --docker-socket /run/docker.sock");
+    launch_slowly("weft");
+    bed.sh(HOST, "docker network rm docker_gwbridge");
+    wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
+}
+
+/// Makes the running plugin outlast its socket by three seconds, with a call that is incomplete until then.
+fn delay_exit_of_plugin(bed: &Bed) {
+    let socket = bed.disk(HOST).join("run").join(PLUGIN_SOCKET);
+    let inode = fs::metadata(&socket).unwrap().ino();
+    let mut call = UnixStream::connect(&socket).unwrap();
+    call.write_all(b"POST /Plugin.Activate HTTP/1.1\r\nHost: weft\r\nContent-Length: 2\r\n\r\n").unwrap();
+    thread::spawn(move || {
+        let is_replaced = || fs::metadata(&socket).is_ok_and(|file| file.ino() != inode);
+        eventually("the next plugin", COMMAND_TIMEOUT, || ensure(is_replaced(), "the socket is the same"));
+        thread::sleep(Duration::from_secs(3));
+        drop(call);
+    });
+}
+
+/// Relays calls from `/run/relay.sock` to Docker. Once `/run/creation` exists, the creation of a network waits for
+/// `hold`, which gets the host's `/run`, and that file shows the progress.
+fn start_relay(bed: &Bed, hold: fn(&Path)) {
+    let run = bed.disk(HOST).join("run");
+    let listener = UnixListener::bind(run.join("relay.sock")).unwrap();
+    thread::spawn(move || {
+        for caller in listener.incoming().flatten() {
+            let run = run.clone();
+            thread::spawn(move || relay_call(caller, &run, hold));
+        }
+    });
+}
+
+fn relay_call(mut caller: UnixStream, run: &Path, hold: fn(&Path)) -> io::Result<u64> {
     let progress = run.join("creation");
     let mut start = [0; 64];
     let length = caller.read(&mut start)?;
     let is_held = progress.exists() && String::from_utf8_lossy(&start).contains("/networks/create");
     if is_held {
         fs::write(&progress, "held")?;
-        let socket = run.join("docker/plugins/weft.sock");
-        eventually("the reset ends the plugin", COMMAND_TIMEOUT, || ensure(!socket.exists(), "its socket exists"));
-        thread::sleep(Duration::from_secs(2));
+        hold(run);
     }
     let mut docker = UnixStream::connect(run.join("docker.sock"))?;
     docker.write_all(&start[..length])?;

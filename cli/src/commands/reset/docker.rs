@@ -4,17 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::net::UnixStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use weft_daemon::docker::plugin;
-use weft_engines::docker::driver::{is_our_driver, remove_docker_network, remove_gateway_bridge};
+use weft_engines::docker::driver::{EXIT_TIMEOUT, is_our_driver, remove_docker_network, remove_gateway_bridge};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker_client::{Docker, DockerError};
 use weft_linux::system::process;
 use weft_settings::weave::uses_weave_names;
-
-/// The time in which the plugin notices that its socket is gone, and finishes its calls.
-const PLUGIN_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes Docker's network `weft`, which needs the plugin, then stops the plugin, and then removes the gateway bridge.
 /// `docker` is Docker's own socket.
@@ -47,15 +43,9 @@ pub(super) async fn remove_plugin(
     Ok(notes)
 }
 
-/// Returns the process that listens on a socket, if it is in this namespace of processes.
-async fn pid_behind(socket: &Path) -> Option<u32> {
-    let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
-    pid.try_into().ok().filter(|pid| *pid != 0)
-}
-
 /// Stops the plugin by deleting its sockets, and waits for its exit. Until then, it maintains the gateway bridge.
 pub(in crate::commands) async fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::Result<()> {
-    let pid = pid_behind(socket).await;
+    let pid = own_socket::listening_process(socket);
     for driver in plugin::drivers(uses_weave_names(bridge)) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
@@ -64,12 +54,9 @@ pub(in crate::commands) async fn stop_plugin(socket: &Path, bridge: &str) -> any
     }
     own_socket::remove(socket)?;
     own_socket::remove(&plugin::socket_for_bridges(socket))?;
-    let _ = timeout(PLUGIN_EXIT_TIMEOUT + plugin::FINISH_TIMEOUT, async {
-        while pid.is_some_and(process::is_alive) {
-            sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    if let Some(pid) = pid {
+        let _ = timeout(EXIT_TIMEOUT + plugin::FINISH_TIMEOUT, process::wait_for_exit(pid)).await;
+    }
     Ok(())
 }
 

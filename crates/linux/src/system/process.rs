@@ -2,6 +2,7 @@
 
 use std::ffi::CStr;
 use std::str::FromStr;
+use std::time::Duration;
 use std::{fs, io};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -18,6 +19,13 @@ pub fn pids() -> impl Iterator<Item = u32> {
 pub fn is_alive(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat_field::<char>(&stat, 3).is_some_and(|state| state != 'Z')
+}
+
+/// Waits until a process has exited. It need not be a child.
+pub async fn wait_for_exit(pid: u32) {
+    while is_alive(pid) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 /// Parses a field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in

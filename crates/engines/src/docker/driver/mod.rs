@@ -41,6 +41,7 @@ mod released;
 mod reserved_addresses;
 mod restoration;
 mod swarm;
+mod tenure;
 mod turns;
 mod upkeep;
 
@@ -76,6 +77,7 @@ use reserved_addresses::ReservedAddresses;
 pub(crate) use reserved_addresses::addresses_in_use;
 pub(crate) use restoration::Containers;
 pub use swarm::Role;
+pub use tenure::{EXIT_TIMEOUT, Tenure};
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
 pub(crate) use upkeep::{Upkeep, needed};
@@ -289,6 +291,13 @@ impl Plugin {
     #[must_use]
     pub fn with_address_book(mut self, state_dir: &Path) -> Self {
         self.address_book = Some(Arc::new(BookFile::new(state_dir)));
+        self
+    }
+
+    /// Makes the plugin change the gateway bridge only while no predecessor or successor may do so.
+    #[must_use]
+    pub fn with_tenure(mut self, tenure: Tenure) -> Self {
+        self.gateway_bridge.tenure = Some(tenure);
         self
     }
 

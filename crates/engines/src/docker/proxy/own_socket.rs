@@ -111,6 +111,11 @@ fn listener(path: &Path) -> Listener {
     }
 }
 
+/// Returns the PID of the process that listens on a socket, which is 0 if it is in another PID namespace.
+pub fn listening_process(path: &Path) -> Option<u32> {
+    listener_pid(path).ok()?.try_into().ok()
+}
+
 /// Connects to a socket without blocking, and returns the PID of the listening process.
 fn listener_pid(path: &Path) -> nix::Result<i32> {
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;

@@ -4,7 +4,8 @@
 //! host's bridged virtual machines, and would never have IPv6. `plan` says what the bridge should be like, `creation`
 //! makes it so while no container is on it, and `faults` names what is wrong until then.
 //!
-//! Invariant: a bridge that weft has not created is left alone, and none is replaced under a container.
+//! Invariant: a bridge that weft has not created is left alone, and none is replaced under a container. Only one
+//! plugin changes it, since each release would fill the gap of a replacement with a bridge of its own kind.
 
 mod creation;
 mod faults;
@@ -27,7 +28,7 @@ use weft_linux::firewall::owners_rules;
 
 use self::faults::Users;
 use self::plan::{Maker, Plan};
-use super::PluginError;
+use super::{PluginError, Tenure};
 use crate::docker_client::Docker;
 
 /// The time that Docker may take from the end of `Join` to putting the container on the bridge.
@@ -50,6 +51,7 @@ pub(super) struct GatewayBridge {
     /// The history, which is locked while the bridge is replaced.
     history: Mutex<History>,
     check_requested: Notify,
+    pub(super) tenure: Option<Tenure>,
 }
 
 /// The events that hold up a replacement of the bridge.
@@ -180,6 +182,9 @@ impl GatewayBridge {
         if !plan.is_due() || is_used().await? || rule_that_keeps(plan).await?.is_some() {
             return Ok(());
         }
+        if let Some(tenure) = &self.tenure {
+            tenure.wait_for_predecessor().await;
+        }
         let mut history = self.history.lock().await;
         if let Some((_, why)) =
             history.last_failure.as_ref().filter(|(at, _)| plan.bridge.is_some() && at.elapsed() < RETRY_DELAY)
@@ -190,7 +195,7 @@ impl GatewayBridge {
             sleep_until(joined + JOIN_DURATION).await;
         }
         let plan = self.read_plan(docker).await?;
-        if plan.is_due() && !is_used().await? {
+        if plan.is_due() && !is_used().await? && self.tenure.as_ref().is_none_or(Tenure::is_current) {
             let created = creation::carry_out(docker, plan).await;
             created.inspect_err(|error| history.last_failure = Some((Instant::now(), error.to_string())))?;
             self.read_plan(docker).await?;
