@@ -147,25 +147,31 @@ fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
 
 #[test]
 #[ignore = "needs the last release"]
-fn the_newest_plugin_creates_the_bridge_though_its_predecessor_is_quicker() {
+fn the_plugin_of_0_4_0_does_not_undo_the_replacement_of_its_bridge() {
     let bed = Bed::up(1);
     launch_0_4_0(&bed);
     wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
-    start_relay(&bed, |_| thread::sleep(Duration::from_millis(500)));
-    bed.sh(HOST, "echo armed >/run/creation");
-    let launch_slowly = |program: &str| {
-        delay_exit_of_plugin(&bed);
-        bed.sh(HOST, &format!("weft stop && {program} launch --docker-socket /run/relay.sock"));
-    };
-
-    launch_slowly("/run/next");
+    relaunch_with_slower_plugin(&bed, "/run/next");
     wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
     wait_for_text(&bed, HOST, "/run/next check", "all is well");
+}
 
-    bed.sh(HOST, "weft stop && /run/next launch --docker-socket /run/docker.sock");
-    launch_slowly("weft");
+#[test]
+#[ignore = "needs the last release"]
+fn a_replaced_plugin_leaves_the_creation_of_the_bridge_to_that_of_0_4_0() {
+    let bed = hosts(1);
+    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+    bed.sh(HOST, &format!("install {} /usr/local/bin/weft", release("0.4.0")));
+    relaunch_with_slower_plugin(&bed, "/usr/local/bin/weft");
     bed.sh(HOST, "docker network rm docker_gwbridge");
     wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
+}
+
+/// Replaces the router by this program's, whose plugin would lose any race for the bridge against the running one.
+fn relaunch_with_slower_plugin(bed: &Bed, program: &str) {
+    start_relay(bed, |_| thread::sleep(Duration::from_millis(500)));
+    delay_exit_of_plugin(bed);
+    bed.sh(HOST, &format!("echo armed >/run/creation; weft stop && {program} launch --docker-socket /run/relay.sock"));
 }
 
 /// Makes the running plugin outlast its socket by three seconds, with a call that is incomplete until then.
