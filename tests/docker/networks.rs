@@ -143,7 +143,7 @@ mod timed {
         let causes = ["took longer than 10s: see `weft status`", "does not answer within 10s: look at its log"];
         assert!(causes.iter().any(|cause| stderr.contains(cause)), "{stderr}");
         let stderr = try_to_start();
-        assert!(stderr.contains("the router does not answer, in 1s now"), "{stderr}");
+        assert!(stderr.contains("the router still does not answer after another 1s"), "{stderr}");
         bed.ok(host, &["docker", "rm", "-f", "app01"]);
         bed.ok(host, &["kill", "-CONT", router.trim()]);
 

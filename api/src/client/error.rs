@@ -34,7 +34,7 @@ pub enum CallError {
         source: IoError,
     },
     /// The router did not answer in time.
-    #[error("the router on {} does not answer within {limit:?}: look at its log", socket.display())]
+    #[error("the router on {} does not answer within {limit:?}: look at its log, with `journalctl -u weft` or in /var/lib/weft/weft.log", socket.display())]
     Silent {
         /// The socket tried.
         socket: PathBuf,

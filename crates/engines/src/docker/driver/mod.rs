@@ -150,9 +150,7 @@ pub(crate) enum PluginError {
     Request(#[from] serde_json::Error),
     #[error("weft: {call} took longer than {limit:?}: see `weft status` and the router's log")]
     Timeout { call: String, limit: Duration },
-    #[error(
-        "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
-    )]
+    #[error("weft: the router still does not answer after another {0:?}: see `weft status` and the router's log")]
     RouterUnresponsive(Duration),
     #[error("weft: there was no address in {range} within {limit:?}: `weft network ranges` says why")]
     NoAddress { range: String, limit: Duration },

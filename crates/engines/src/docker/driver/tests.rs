@@ -434,7 +434,7 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     let dockerd = dockerd();
     dockerd.refused("IpamDriver.RequestAddress", released(pool, "")).await;
     let message = dockerd.refused("NetworkDriver.CreateNetwork", network()).await;
-    assert!(message.contains("does not answer, in 80ms"), "{message}");
+    assert!(message.contains("still does not answer after another 80ms"), "{message}");
     dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
     dockerd.ok("IpamDriver.RequestAddress", gateway(pool, "")).await;
 }
@@ -446,7 +446,7 @@ async fn a_call_is_short_after_the_client_has_given_up_on_the_router() {
     let _mute = UnixListener::bind(&socket).unwrap();
     // With this time limit, the client's own ends first.
     let dockerd = Dockerd(Plugin::with_timeout(Client::new(&socket), Role::Host, Duration::from_secs(20)));
-    for why in ["does not answer within", "does not answer, in 2s"] {
+    for why in ["does not answer within", "still does not answer after another 2s"] {
         let message = dockerd.refused("NetworkDriver.CreateNetwork", network()).await;
         assert!(message.contains(why), "{message}");
     }
