@@ -4,5 +4,6 @@ pub mod compose;
 pub mod discovery;
 mod names;
 pub mod plugin;
+mod plugin_server;
 pub mod proxy;
 pub mod sockets;

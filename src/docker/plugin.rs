@@ -18,13 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use axum::Router;
 use axum::body::Bytes;
-use axum::extract::connect_info::{ConnectInfo, Connected};
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::serve::IncomingStream;
+use axum::{Extension, Router};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
@@ -41,6 +39,7 @@ use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use weft_settings::{Settings, weave};
 
 use super::names::{Ending, Forwarder};
+use super::plugin_server::{self, Caller};
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
@@ -135,7 +134,7 @@ async fn serve_docker(
     }
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
-    let lost = || tenure.clone().wait_for_end();
+    let lost = || tenure.wait_for_end();
     let calls = serve_calls(listener, Router::new().fallback(call), Arc::clone(&plugin), lost());
     let for_bridges = async {
         match for_bridges {
@@ -170,10 +169,10 @@ async fn serve_calls(
     listener: UnixListener,
     calls: Router<Arc<Plugin>>,
     plugin: Arc<Plugin>,
-    end: impl Future<Output = ()> + Send + 'static,
+    end: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let calls = calls.layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
-    axum::serve(listener, calls.into_make_service_with_connect_info::<Caller>()).with_graceful_shutdown(end).await
+    plugin_server::serve(listener, calls, end).await
 }
 
 /// Adopts the containers on Docker's bridges on a thread of its own, since their first processes do not wait for that.
@@ -193,19 +192,9 @@ pub fn socket_for_bridges(socket: &Path) -> PathBuf {
     socket.with_file_name(format!("{name}{}.sock", driver::BRIDGE_SUFFIX))
 }
 
-/// The id of the process that calls the plugin, if it is visible.
-#[derive(Clone)]
-struct Caller(Option<u32>);
-
-impl Connected<IncomingStream<'_, UnixListener>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
-        Self(stream.io().peer_cred().ok().and_then(|caller| caller.pid()?.try_into().ok()).filter(|pid| *pid > 0))
-    }
-}
-
 async fn call(
     State(plugin): State<Arc<Plugin>>,
-    ConnectInfo(Caller(caller)): ConnectInfo<Caller>,
+    Extension(Caller(caller)): Extension<Caller>,
     uri: Uri,
     body: Bytes,
 ) -> Response {
@@ -214,7 +203,7 @@ async fn call(
 
 async fn call_for_bridges(
     State(plugin): State<Arc<Plugin>>,
-    ConnectInfo(Caller(caller)): ConnectInfo<Caller>,
+    Extension(Caller(caller)): Extension<Caller>,
     uri: Uri,
     body: Bytes,
 ) -> Response {
@@ -223,8 +212,7 @@ async fn call_for_bridges(
 
 fn response(answer: PluginResponse) -> Response {
     let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::OK);
-    // dockerd repeats a call without its body if it meets an idle connection that a replaced plugin is just closing.
-    (status, [(header::CONTENT_TYPE, CONTENT_TYPE), (header::CONNECTION, "close")], answer.body).into_response()
+    (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], answer.body).into_response()
 }
 
 /// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.

@@ -38,7 +38,7 @@ impl Tenure {
     }
 
     /// Waits until the socket is replaced or deleted.
-    pub async fn wait_for_end(self) {
+    pub async fn wait_for_end(&self) {
         while self.is_current() {
             sleep(SOCKET_CHECK_INTERVAL).await;
         }

@@ -137,8 +137,9 @@ impl Proxy {
         loop {
             let (socket, listener) = opened;
             let path = socket.as_ref().path().display();
-            // Established connections continue.
+            // Established connections continue, so those that wait are accepted first.
             let loss = tokio::select! {
+                biased;
                 () = Arc::clone(&self).serve(Listener::Unix(listener)) => return Ok(()),
                 loss = socket.as_ref().lost() => loss,
             };
