@@ -271,6 +271,10 @@ impl Starter<'_> {
         if predecessor.is_none() {
             daemon.prepare().await?;
         }
+        // `weft launch` prints the warnings of the first report that it gets.
+        for warning in self.launch.variable_warnings.iter().cloned() {
+            daemon.peer.handle(Input::Warning(HostWarning::SettingsFile(warning)), now());
+        }
         migration::warn_while_unfinished(&mut daemon, handle.clone(), &config.host.state_dir);
 
         let api = Api { daemon: handle, sockets: sockets.clone(), gate };
@@ -282,9 +286,6 @@ impl Starter<'_> {
             info!("took over from the last router");
         }
         sockets.close_unused();
-        for warning in self.launch.variable_warnings.iter().cloned() {
-            daemon.peer.handle(Input::Warning(HostWarning::SettingsFile(warning)), now());
-        }
         announce(self.launch, &config);
         if let Err(error) = weft_linux::system::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
