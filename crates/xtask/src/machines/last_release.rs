@@ -42,7 +42,7 @@ const REPLACE_BRIDGE: &str = r#"remedy=$(weft check --local | sed -n 's/.*To rep
 const REMOVE_BRIDGE: &str = "docker stop $(docker ps -q); docker network rm docker_gwbridge";
 /// The changelog's condition for starting the containers again. Until it holds, Docker and the last release may both try
 /// to create the bridge.
-const HAS_BRIDGE: &str = "docker network ls | grep docker_gwbridge";
+const HAS_BRIDGE: &str = "docker network inspect docker_gwbridge | grep 169.254.128.0/20";
 
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
@@ -65,7 +65,7 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
 
     upgrade_all(&machines, &manual)?;
     for machine in &machines {
-        go_back(machine, &manual, "")?;
+        go_back(machine, &manual)?;
         wait_until_answered(&machines)?;
     }
     wait_until_healthy(&machines)?;
@@ -78,7 +78,8 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     println!("== both have a new gateway bridge, by the commands that `weft check` printed");
 
     for machine in &machines {
-        go_back(machine, &manual, REMOVE_BRIDGE)?;
+        go_back(machine, &manual)?;
+        machine.sh(REMOVE_BRIDGE)?;
         machine.wait("the last release has created its bridge", START_TIMEOUT, HAS_BRIDGE)?;
         machine.sh("cd shop; docker compose start $(hostname) client")?;
         wait_until_answered(&machines)?;
@@ -108,11 +109,9 @@ fn upgrade(machine: &Machine<'_>, manual: &Manual) -> Result<(), String> {
     check_router_version(machine, env!("CARGO_PKG_VERSION"))
 }
 
-/// Follows the manual's way back, whose second step is to `undo` the steps of the changelog.
-fn go_back(machine: &Machine<'_>, manual: &Manual, undo: &str) -> Result<(), String> {
-    machine.sh(manual.inline_command("systemctl stop")?)?;
-    machine.sh(undo)?;
-    for needle in ["--allow-downgrades", "systemctl start"] {
+/// Follows the manual's way back.
+fn go_back(machine: &Machine<'_>, manual: &Manual) -> Result<(), String> {
+    for needle in ["systemctl stop", "--allow-downgrades", "systemctl start"] {
         machine.sh(&manual.inline_command(needle)?.replace('…', "old"))?;
     }
     check_router_version(machine, LAST_VERSION)
