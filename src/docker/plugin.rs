@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
@@ -134,13 +134,13 @@ async fn serve_docker(
     }
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
-    let lost = || tenure.wait_for_end();
-    let calls = serve_calls(listener, Router::new().fallback(call), Arc::clone(&plugin), lost());
+    let serve = |listener, calls: Router<_>| {
+        plugin_server::serve(listener, calls.with_state(Arc::clone(&plugin)), tenure.wait_for_end())
+    };
+    let calls = serve(listener, Router::new().fallback(call));
     let for_bridges = async {
         match for_bridges {
-            Some((listener, _)) => {
-                serve_calls(listener, Router::new().fallback(call_for_bridges), Arc::clone(&plugin), lost()).await
-            }
+            Some((listener, _)) => serve(listener, Router::new().fallback(call_for_bridges)).await,
             None => Ok(()),
         }
     };
@@ -162,17 +162,6 @@ async fn serve_docker(
         }
     };
     Ok(ending)
-}
-
-/// Serves one socket until `end`, and then finishes the calls that are under way.
-async fn serve_calls(
-    listener: UnixListener,
-    calls: Router<Arc<Plugin>>,
-    plugin: Arc<Plugin>,
-    end: impl Future<Output = ()>,
-) -> io::Result<()> {
-    let calls = calls.layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
-    plugin_server::serve(listener, calls, end).await
 }
 
 /// Adopts the containers on Docker's bridges on a thread of its own, since their first processes do not wait for that.
@@ -371,8 +360,6 @@ fn forwarded_log() -> io::Result<OwnedFd> {
 
 /// The media type of Docker's plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
-/// The longest request, in bytes; real ones are a few hundred.
-const MAX_BODY: usize = 1 << 20;
 /// The time for which a plugin whose socket was deleted goes on with a replacement of the gateway bridge.
 pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const SUPERVISOR: Supervisor = Supervisor {

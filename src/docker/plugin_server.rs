@@ -8,6 +8,7 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use axum::extract::DefaultBodyLimit;
 use axum::serve::Listener;
 use axum::{Extension, Router};
 use hyper::server::conn::http1;
@@ -18,6 +19,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+/// The longest request, in bytes; real ones are a few hundred.
+const MAX_BODY: usize = 1 << 20;
 /// The time for which an exiting plugin waits for a caller that has connected and sent nothing.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -27,6 +30,7 @@ pub(super) struct Caller(pub(super) Option<u32>);
 
 /// Serves a socket until `end`, and then answers all that have connected.
 pub(super) async fn serve(mut listener: UnixListener, calls: Router, end: impl Future<Output = ()>) -> io::Result<()> {
+    let calls = calls.layer(DefaultBodyLimit::max(MAX_BODY));
     // Each connection holds a receiver.
     let give_up = watch::Sender::new(());
     let start = |stream| drop(tokio::spawn(answer(stream, calls.clone(), give_up.subscribe())));
