@@ -19,7 +19,8 @@ use crate::caller::{Caller, CommandResult};
 use crate::output::joined;
 use crate::with_causes;
 
-/// The time in which the effect of a command on another host becomes known here.
+/// The time in which the effect of a command on another host becomes known here. A provider without conditions is a
+/// pause of this length.
 const NEWS_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The wait for a dependency that is missing or has failed, in which its host may be starting it.

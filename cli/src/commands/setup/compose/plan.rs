@@ -98,11 +98,18 @@ impl<'a> Plan<'a> {
                 absent["deploy"]["replicas"] = 0.into();
                 absent["pull_policy"] = "never".into();
             } else if !options.is_empty() {
-                let provider = format!("weft-before-{name}");
-                services.entry(name.clone()).or_default()["depends_on"] = json!([provider]);
-                let definition =
-                    json!({ "provider": { "type": "weft", "options": options }, "profiles": service.profiles });
-                services.insert(provider, definition);
+                let provider = |options| json!({ "provider": { "type": "weft", "options": options }, "profiles": service.profiles });
+                let mut last = format!("weft-before-{name}");
+                services.insert(last.clone(), provider(options));
+                // Compose 5 cancels what depends on a failed provider a moment late, and may create the container that
+                // was refused. A provider without conditions spends that moment.
+                if self.is_placed(name) && self.has_data(service) {
+                    let mut pause = provider(BTreeMap::new());
+                    pause["depends_on"] = json!([last]);
+                    last = format!("weft-pause-{name}");
+                    services.insert(last.clone(), pause);
+                }
+                services.entry(name.clone()).or_default()["depends_on"] = json!([last]);
             }
         }
         services
@@ -239,6 +246,16 @@ mod tests {
         assert_eq!(services["weft-before-web"]["provider"]["options"], json!({ "require": ["db:healthy:a"] }));
         assert!(plan.services_for(OTHER_HOSTS).values().all(|service| service["scale"] == 0));
         assert!(plan.gaps().is_empty());
+    }
+
+    #[test]
+    fn a_service_with_data_does_not_depend_directly_on_the_provider_that_may_refuse_it() {
+        let (project, placement) = shop(json!({ "db": ["a"] }));
+        let services = Plan::new(&project, &placement).services_for("a");
+        assert_eq!(services["db"]["depends_on"], json!(["weft-pause-db"]));
+        assert_eq!(services["weft-pause-db"]["depends_on"], json!(["weft-before-db"]));
+        assert_eq!(services["weft-pause-db"]["provider"]["options"], json!({}));
+        assert_eq!(services["weft-before-db"]["provider"]["options"], json!({ "require": ["db:only:a"] }));
     }
 
     #[test]
