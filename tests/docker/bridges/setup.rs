@@ -86,7 +86,7 @@ fn a_host_with_0_4_0_refuses_the_new_files() {
 fn a_running_project_keeps_its_settings_and_volumes_on_weft_and_off_it() {
     let bed = hosts(1);
     let file = "services:
-  db: {<<: *server, ports: [\"5432:80\"]}
+  db: {<<: *server, ports: [\"5432:80\"], networks: {default: {aliases: [store]}}}
   app: {<<: *server, networks: {default: {ipv4_address: 172.28.0.2}}, profiles: [app]}
 networks:
   default:
@@ -96,10 +96,10 @@ networks:
     write(&bed, HOST, "shop", file);
     within(&bed, HOST, "shop", "docker compose up -d; docker exec shop-db-1 sh -c 'echo rows >/data/index.html'");
     let notes = within(&bed, HOST, "shop", "weft setup compose");
-    assert!(notes.contains("restarts app, db"), "{notes}");
+    assert!(notes.contains("restarts app, db") && notes.contains("add --force-recreate"), "{notes}");
 
     // The files are found from any folder.
-    within(&bed, HOST, "shop", "mkdir sub; cd sub; docker compose up -d");
+    within(&bed, HOST, "shop", "mkdir sub; cd sub; docker compose up -d --force-recreate");
     assert_eq!(bed.sh(HOST, &format!("{DRIVERS} shop_default")), "bridge weft-bridge\n");
     wait_for_text(&bed, HOST, "curl -sm2 127.0.0.1:5432", "rows");
     bed.sh(HOST, "! curl -sm2 10.77.0.1:5432");
@@ -108,6 +108,7 @@ networks:
     let filled = bed.sh(HOST, "for _ in 1 2 3; do docker run -d --net shop_default busybox sleep infinity; done");
     within(&bed, HOST, "shop", "docker compose up -d app");
     bed.wait_for_ping(HOST, "shop-app-1", "db");
+    bed.wait_for_ping(HOST, "shop-app-1", "store");
     bed.sh(HOST, &format!("docker rm -f shop-app-1 {}", filled.replace('\n', " ")));
     assert!(!within(&bed, HOST, "shop", "weft setup compose").contains("restarts"));
 
@@ -115,7 +116,9 @@ networks:
     let refusal = within(&bed, HOST, "shop", "! docker compose -p stage up -d");
     assert!(refusal.contains("host_binding_ipv4 needs Docker's bridge"), "{refusal}");
 
-    within(&bed, HOST, "shop", "weft setup compose --undo; docker compose up -d");
+    let notes = within(&bed, HOST, "shop", "weft setup compose --undo; docker compose up -d --force-recreate");
+    assert!(notes.contains("add --force-recreate"), "{notes}");
+    bed.sh(HOST, "docker run --rm --net shop_default busybox sh -c 'ping -c1 db && ping -c1 store'");
     assert_eq!(within(&bed, HOST, "shop", "ls -A"), "compose.yaml\nsub\n");
     assert_eq!(bed.sh(HOST, &format!("{DRIVERS} shop_default")), "bridge default\n");
     wait_for_text(&bed, HOST, "curl -sm2 127.0.0.1:5432", "rows");

@@ -37,6 +37,9 @@ use self::surroundings::Surroundings;
 use crate::caller::{Caller, CommandResult};
 use crate::commands::compose;
 
+/// The note that follows one about a `docker compose up` that will replace networks.
+const ADVICE_TO_RECREATE: &str = "add --force-recreate, since Compose drops the names and links of the containers that it keeps when it replaces a network";
+
 /// Arguments of `setup compose`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupComposeArgs {
@@ -90,7 +93,7 @@ impl Setup {
         host_files::remove(&self.folder, &mut self.edit)?;
         self.folder.remove(&mut self.edit)?;
         caller.output.note("the project has Docker's own networks from its next `docker compose up -d` on");
-        caller.print_notes(Project::read().ok().and_then(|project| project.advice_on_links()).as_slice());
+        caller.output.note(ADVICE_TO_RECREATE);
         Ok(caller.output.changed(self.edit.has_changes())?)
     }
 

@@ -141,12 +141,6 @@ impl Project {
         networks.chain(services).chain(unread).collect()
     }
 
-    /// Returns what to do about the `links` that Compose drops when it replaces a network, if the project has any.
-    pub(super) fn advice_on_links(&self) -> Option<String> {
-        let has_links = self.services.values().any(|service| !service.links.is_empty());
-        has_links.then(|| "add --force-recreate, since Compose drops `links` when it replaces a network".to_owned())
-    }
-
     /// Returns a sentence for each network with options that weft's network driver ignores.
     pub(super) fn options_without_effect(&self) -> Vec<String> {
         let mut notes = Vec::new();

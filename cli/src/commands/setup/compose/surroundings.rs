@@ -11,6 +11,7 @@ use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER};
 use weft_engines::docker_client::Docker;
 use weft_linux::Netlink;
 
+use super::ADVICE_TO_RECREATE;
 use super::project::Project;
 use crate::output::joined;
 
@@ -154,7 +155,7 @@ impl Surroundings {
                 "on each host, the next `docker compose up -d` restarts {} at new addresses; until all hosts have done so, those that have do not reach the others",
                 Vec::from_iter(restarted).join(", ")
             ));
-            notes.extend(project.advice_on_links());
+            notes.push(ADVICE_TO_RECREATE.to_owned());
             notes.push(
                 "that keeps all volumes, whereas `docker compose down` would leave the anonymous ones behind"
                     .to_owned(),
