@@ -99,8 +99,8 @@ impl Project {
             output = compose_config(&["--all-resources"], variables)?;
         }
         ensure!(output.status.success(), "`docker compose config` fails, or is of version 1: {}", complaint(&output));
-        let project =
-            serde_json::from_slice(&output.stdout).context("the output of `docker compose config` cannot be read")?;
+        let project = serde_json::from_slice(&output.stdout)
+            .context("`docker compose config` prints no project, so see whether Compose is installed")?;
         Ok(Self { profile_error, ..project })
     }
 
