@@ -151,6 +151,22 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_launch_leaves_time_to_join_a_bridge_of_dockers_before_it_warns_of_its_route() {
+    let lab = Lab::bare("joining", 1, 0);
+    let routes = "ip link add br-0123456789ab up type bridge; ip addr add 10.40.0.1/16 dev br-0123456789ab
+        ip addr add 10.41.0.1/16 dev eth0";
+    lab.ok("host1", &["sh", "-ec", routes]);
+    lab.ok("host1", &["weft", "launch"]);
+    // The findings of one check are logged in the order of their subnets.
+    let logged = ["sh", "-c", "grep -oP 'WARN .* overlaps .* through \\K[^:]+' /var/lib/weft/weft.log"];
+    eventually("both routes are warned of", PROPAGATION_TIMEOUT, || {
+        let links = lab.exec("host1", &logged).stdout;
+        ensure(links == "eth0\nbr-0123456789ab\n", links)
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn after_a_power_cut_the_first_host_back_gives_its_containers_their_addresses_again() {
     let hosts = ["host1", "host2", "host3"];
     // Only a network without a roster needs leases.

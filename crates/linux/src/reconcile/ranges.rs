@@ -22,7 +22,8 @@ const JOINING_TIME: Duration = Duration::from_secs(5);
 /// The part of the driver that checks weft's address ranges against the host's routes.
 pub(super) struct Ranges {
     context: Context,
-    /// The time from which each present overlap counts; `None` before the first check, whose findings count at once.
+    /// The time from which each present overlap counts; `None` before the first check, whose findings count at once
+    /// unless they are Docker's bridges.
     overlaps: Option<BTreeMap<String, Instant>>,
 }
 
@@ -39,19 +40,23 @@ impl Reconcile for Ranges {
     async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
         let Context { config, netlink, .. } = &self.context;
         let started = Instant::now();
-        let mut overlaps = Vec::new();
+        let is_first_check = self.overlaps.is_none();
+        let earlier = self.overlaps.take().unwrap_or_default();
+        let known = self.overlaps.insert(BTreeMap::new());
         for range in ranges.iter() {
-            match overlapping_routes(netlink, *range, &config.links.bridge).await {
-                Ok(routes) => overlaps.extend(routes.into_iter().map(|route| {
-                    format!("the range {range} overlaps the host's route {route}: containers cannot reach what is behind it; choose another --ipalloc-range on all peers")
-                })),
-                Err(error) => debug!(%error, "the host's routes cannot be read"),
+            let routes = overlapping_routes(netlink, *range, &config.links.bridge).await;
+            for route in
+                routes.inspect_err(|error| debug!(%error, "the host's routes cannot be read")).unwrap_or_default()
+            {
+                let overlap = format!(
+                    "the range {range} overlaps the host's route {route}: containers cannot reach what is behind it; choose another --ipalloc-range on all peers"
+                );
+                let delay = if is_first_check && !route.is_of_docker() { Duration::ZERO } else { JOINING_TIME };
+                let due = earlier.get(&overlap).copied().unwrap_or(started + delay);
+                known.insert(overlap, due);
             }
         }
-        let due = if self.overlaps.is_some() { started + JOINING_TIME } else { started };
-        let known = self.overlaps.get_or_insert_default();
-        known.retain(|overlap, _| overlaps.contains(overlap));
-        overlaps.retain(|overlap| *known.entry(overlap.clone()).or_insert(due) <= started);
+        let overlaps = known.iter().filter(|(_, due)| **due <= started).map(|(overlap, _)| overlap);
 
         let interval = if known.is_empty() { Self::PACE.interval } else { JOINING_TIME };
         // A very large routing table takes a while to read.

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteNextHopAttribute, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
+use weft_desired::tables::engine_bridges;
 
 use super::docker_bridges;
 use crate::net::addresses::{MAIN_TABLE, destination_of, link_of, table_of};
@@ -15,10 +16,13 @@ use crate::net::netlink::attribute;
 use crate::switch::bridge_link;
 use crate::{Netlink, NetlinkError};
 
-/// Describes the host's routes that overlap a pool, as in "10.32.0.0/16 through eth0". Hosts behind such a route and
-/// containers would take each other's addresses. Default routes are ignored, as are routes through `bridge` or a bridge
-/// that weft has joined.
-pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> Result<Vec<String>, NetlinkError> {
+/// Returns the host's routes that overlap a pool. Hosts behind such a route and containers would take each other's
+/// addresses. Default routes are ignored, as are routes through `bridge` or a bridge that weft has joined.
+pub async fn overlapping_routes(
+    netlink: &Netlink,
+    pool: Cidr,
+    bridge: &str,
+) -> Result<Vec<ForeignRoute>, NetlinkError> {
     let mut found = overlapping(netlink, pool, |link| link == bridge).await?;
     // Listing the links of a full host is costly, and most hosts have no such route.
     if !found.is_empty() {
@@ -31,7 +35,7 @@ pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> 
                 .is_none_or(|link| !of_docker.contains(link) && !joined.contains(&bridge_link::veth_names(link)[0]))
         });
     }
-    Ok(found.iter().map(ToString::to_string).collect())
+    Ok(found)
 }
 
 /// Returns the routes that lead to an address, except default routes and routes through `bridge`.
@@ -46,6 +50,13 @@ pub struct ForeignRoute {
     through: Option<String>,
     /// True if the route's destinations are on the link, and not behind a gateway.
     pub on_link: bool,
+}
+
+impl ForeignRoute {
+    /// Returns whether the route leads to one of Docker's bridges.
+    pub(crate) fn is_of_docker(&self) -> bool {
+        self.through.as_deref().is_some_and(engine_bridges::is_of_docker)
+    }
 }
 
 impl fmt::Display for ForeignRoute {
@@ -158,12 +169,9 @@ mod tests {
             }
             netlink.add_route(pool("10.33.0.0/16"), None, "weft").await.unwrap();
             let range = pool("10.32.0.0/12");
-            let found = overlapping_routes(&netlink, range, "weft").await.unwrap();
+            let found = described(&netlink, range).await;
             assert_eq!(found, ["10.0.0.0/8 through eth0", "10.40.0.0/16 through eth0"]);
-            assert!(
-                overlapping_routes(&netlink, pool("10.64.0.1/16"), "weft").await.unwrap()
-                    == ["10.0.0.0/8 through eth0"]
-            );
+            assert!(described(&netlink, pool("10.64.0.1/16")).await == ["10.0.0.0/8 through eth0"]);
         });
     }
 
@@ -206,8 +214,12 @@ mod tests {
                 let status = std::process::Command::new("sh").args(["-ec", &line]).status();
                 assert!(status.unwrap().success(), "{line}");
             }
-            let found = overlapping_routes(&netlink, pool("10.48.0.0/12"), "weft").await;
-            assert_eq!(found.unwrap(), ["10.52.0.0/16 through tail0", "10.53.0.0/16 through tail0"]);
+            let found = described(&netlink, pool("10.48.0.0/12")).await;
+            assert_eq!(found, ["10.52.0.0/16 through tail0", "10.53.0.0/16 through tail0"]);
         });
+    }
+
+    async fn described(netlink: &Netlink, pool: Cidr) -> Vec<String> {
+        overlapping_routes(netlink, pool, "weft").await.unwrap().iter().map(ToString::to_string).collect()
     }
 }
