@@ -58,6 +58,18 @@ setup() {
 compose() { (cd "$SHARED/shop" && docker compose "$@"); }
 up() { compose up -d --no-deps "$@"; }
 
+# set_up_and_undo FILE: checks that the shared file `own` counts as an override with this name, and comes back unchanged.
+set_up_and_undo() {
+    files tiers
+    cp ../own "$1"
+    setup
+    setup
+    [ "$(compose config | grep -c mine)" = 2 ]
+    setup --undo
+    cmp ../own "$1"
+    [ "$(find . -mindepth 1 -maxdepth 1 | wc -l)" = 2 ]
+}
+
 # replica SERVICE: starts one more container of a service, which on weft is the first of its host.
 replica() { up --scale "$1=$([ "$DRIVER" = bridge ] && echo "$HOST" || echo 1)" "$1"; }
 
