@@ -38,7 +38,7 @@ use crate::caller::{Caller, CommandResult};
 use crate::commands::compose;
 
 /// The note that follows one about a `docker compose up` that will replace networks.
-const ADVICE_TO_RECREATE: &str = "add --force-recreate, since Compose drops the names and links of the containers that it keeps when it replaces a network";
+const ADVICE_TO_RECREATE: &str = "add --force-recreate, and --profile for each profile that has containers: one that Compose does not recreate loses its names and links, or holds on to the old network";
 
 /// Arguments of `setup compose`.
 #[derive(Debug, Clone, Args)]
