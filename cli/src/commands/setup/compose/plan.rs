@@ -86,8 +86,9 @@ impl<'a> Plan<'a> {
     pub(super) fn services_for(&self, host: &str) -> BTreeMap<String, Value> {
         let mut services = additions::services(self.project, &self.placement.discovery);
         for (name, service) in &self.project.services {
+            let needs = Vec::from_iter(self.kept.iter().filter(|need| need.host == host && need.service == name));
             let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            for need in self.kept.iter().filter(|need| need.host == host && need.service == name) {
+            for need in &needs {
                 let option = if need.is_required { "require" } else { "prefer" };
                 options.entry(option).or_default().push(need.wait.to_string());
             }
@@ -103,7 +104,7 @@ impl<'a> Plan<'a> {
                 services.insert(last.clone(), provider(options));
                 // Compose 5 cancels what depends on a failed provider a moment late, and may create the container that
                 // was refused. A provider without conditions spends that moment.
-                if self.is_placed(name) && self.has_data(service) {
+                if needs.iter().any(|need| need.wait.condition == Condition::Only) {
                     let mut pause = provider(BTreeMap::new());
                     pause["depends_on"] = json!([last]);
                     last = format!("weft-pause-{name}");
