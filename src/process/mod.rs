@@ -5,3 +5,4 @@ pub mod program;
 pub(crate) mod scope;
 pub mod stop;
 pub(crate) mod supervisor;
+pub mod termination;

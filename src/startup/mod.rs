@@ -58,6 +58,7 @@ use crate::log::{self, Log};
 use crate::process::crash;
 use crate::process::program::{is_service, stand_by, start_over};
 use crate::process::supervisor::FirstStart;
+use crate::process::termination::Termination;
 use crate::resolver::{self, Resolver};
 use crate::state::journal::{self, JournalWriter};
 use crate::state::{Launched, TrustState, Writer};
@@ -88,6 +89,8 @@ pub struct Launch<'a> {
     pub variable_warnings: Vec<String>,
     /// The output of commands that the router's pages show.
     pub frontend: &'static dyn Frontend,
+    /// The process's handling of termination signals.
+    pub termination: &'a Termination,
 }
 
 /// A launch, with the pre-shared key that was derived from its password.
@@ -184,6 +187,10 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
         }
     };
     log::flush();
+    if !launch.termination.allows_re_execution()? {
+        info!("received a signal: exiting");
+        return Ok(());
+    }
     // The new process has the priority of this thread.
     if let Err(error) = weft_linux::system::priority::restore() {
         debug!(%error, "the event loop keeps its priority");
@@ -260,6 +267,7 @@ impl Starter<'_> {
         let Assembled { config, mut daemon, handle, listeners } = self.assemble(handover, &sockets).await?;
         daemon.peer.set_former_addresses(former_addresses(&config.host.state_dir));
         listen_to_signals(&handle, self.launch.settings.takeover && is_service())?;
+        self.launch.termination.leave_to_event_loop();
 
         let sessions = match &mut predecessor {
             Some(predecessor) => predecessor.sessions()?,

@@ -230,6 +230,24 @@ fn a_supervised_router_stands_by_and_resumes_when_its_successor_exits() {
     wait_until_router(&third);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_supervised_router_that_is_stopped_during_its_handover_exits_with_0() {
+    let lab = Lab::bare("stop-handover", 1, 0);
+    // A successor writes the PID file while its predecessor, whose event loop stands still, waits for its last word.
+    let during_handover = "read -r pid </run/weft/weft.pid && [ $pid = $new ]";
+    let after_re_execution = "! grep -q foreground /proc/$old/cmdline";
+    for moment in [during_handover, after_re_execution].repeat(3) {
+        let script = format!(
+            "launch() {{ weft launch --foreground --takeover >>/run/log 2>&1 & }}
+            launch; old=$!; until weft status >/dev/null 2>&1; do sleep 0.02; done
+            launch; new=$!; until {moment}; do :; done
+            kill $old; wait $old; kill $new; wait $new"
+        );
+        lab.sh("host1", &script);
+    }
+}
+
 mod timed {
     use super::*;
 

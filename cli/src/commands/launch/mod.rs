@@ -20,6 +20,7 @@ use weft_daemon::handover::standby;
 use weft_daemon::kubernetes;
 use weft_daemon::process::crash;
 use weft_daemon::process::program::{PASSWORD, hide_password, start_over};
+use weft_daemon::process::termination::Termination;
 use weft_daemon::startup::{self, AlreadyRunning, Launch};
 use weft_daemon::state::{self, Launched};
 use weft_linux::system::executor::block_on;
@@ -64,6 +65,8 @@ pub(crate) fn flags_of_arguments(arguments: &[OsString]) -> anyhow::Result<Flags
 /// # Errors
 /// The settings conflict, a router is [`AlreadyRunning`], or the router did not come up.
 pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Command) -> anyhow::Result<()> {
+    // A command that starts the router in the background keeps the default, since its interruption is no success.
+    let termination = settings.foreground.then(Termination::install).transpose()?;
     if settings.peers.iter().any(|peer| Token::has_prefix(peer)) {
         bail!("this is the token of an invitation, not a host: give it to `weft join`");
     }
@@ -90,10 +93,10 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     let is_certified = adoption::inherit(&mut settings);
     let settings = &settings;
     config::check(settings)?;
-    if settings.standing_by {
+    if let Some(termination) = termination.as_ref().filter(|_| settings.standing_by) {
         print_note("another router has taken over; this one stands by until it is stopped, or that one ends");
-        let is_needed = block_on(standby::until_needed(&settings.state_dir))??;
-        return if is_needed { Err(start_over(password)) } else { Ok(()) };
+        standby::until_needed(&settings.state_dir);
+        return if termination.allows_re_execution()? { Err(start_over(password)) } else { Ok(()) };
     }
 
     check_not_running(global, settings)?;
@@ -101,7 +104,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     let sources = EnvFileRecord::inherited();
     check_password(settings, password, is_certified, last.as_ref(), &sources)?;
     let warnings = warnings::about_settings(settings, password, is_certified, last.as_ref());
-    if settings.foreground {
+    if let Some(termination) = &termination {
         return startup::run(&Launch {
             settings,
             socket: &global.socket,
@@ -110,6 +113,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
             log_warnings: warnings,
             variable_warnings: sources.warnings().collect(),
             frontend: &Commands,
+            termination,
         });
     }
 

@@ -6,8 +6,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nix::sys::signal::{self, Signal};
+use nix::sys::signal::{self, SigSet, Signal};
 use nix::unistd::Pid;
+
+/// The numbers of the signals that tell a process to stop.
+pub const TERMINATION_SIGNALS: [i32; 2] = [Signal::SIGTERM as i32, Signal::SIGINT as i32];
 
 /// Returns the ids of all processes; none if `/proc` cannot be read.
 pub fn pids() -> impl Iterator<Item = u32> {
@@ -67,6 +70,15 @@ pub fn set_name(name: &CStr) -> io::Result<()> {
 pub fn kill(pid: u32) -> io::Result<()> {
     let pid = Pid::from_raw(i32::try_from(pid).map_err(io::Error::other)?);
     Ok(signal::kill(pid, Signal::SIGKILL)?)
+}
+
+/// Blocks or unblocks the [`TERMINATION_SIGNALS`] in this thread. A blocked signal stays pending across an `exec`.
+///
+/// # Errors
+/// The kernel refuses.
+pub fn set_termination_blocked(is_blocked: bool) -> io::Result<()> {
+    let signals: SigSet = TERMINATION_SIGNALS.into_iter().map(Signal::try_from).collect::<Result<_, _>>()?;
+    Ok(if is_blocked { signals.thread_block() } else { signals.thread_unblock() }?)
 }
 
 /// Lets this process open as many files as its hard limit allows. Engines and shells set a soft limit of 1,024.
