@@ -1,5 +1,7 @@
 //! Hosts whose firewalls filter incoming and forwarded packets.
 
+use std::time::Duration;
+
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
@@ -77,7 +79,7 @@ fn a_bridge_with_read_only_sysctls_still_drops_router_advertisements() {
 }
 
 /// A script that imitates firewalld 2 and later: no other program may change its table, and `firewall-cmd` assigns
-/// zones.
+/// zones, after `$DELAY` seconds.
 const FIREWALLD: &str = r#"
 sysctl -qw net.bridge.bridge-nf-call-iptables=1
 mkdir -p /run/tools
@@ -85,7 +87,7 @@ cat >/run/tools/firewall-cmd <<'TOOL'
 #!/bin/sh
 case "$*" in
   --get-zone-of-interface=weft) cat /run/zone 2>/dev/null || exit 2 ;;
-  '--zone=trusted --add-interface=weft') echo trusted >/run/zone ;;
+  '--zone=trusted --add-interface=weft') sleep $DELAY; echo trusted >/run/zone ;;
   *) exit 1 ;;
 esac
 TOOL
@@ -99,12 +101,21 @@ until nft list chains | grep -q 'policy drop'; do sleep 0.1; done
 #[test]
 #[ignore = "needs root and br_netfilter"]
 fn a_firewalld_that_owns_its_table_is_asked_to_trust_the_bridge() {
-    let lab = Lab::bare("firewalld", 1, 1);
+    trust_the_bridge("firewalld", Duration::ZERO);
+}
+
+#[test]
+#[ignore = "needs root and br_netfilter"]
+fn a_slow_firewall_cmd_is_left_to_finish() {
+    trust_the_bridge("slow-firewalld", Duration::from_secs(12));
+}
+
+fn trust_the_bridge(name: &str, delay: Duration) {
+    let lab = Lab::bare(name, 1, 1);
     let set_up = format!("exec >/dev/null 2>&1\n{FIREWALLD}");
     lab.ok("host1", &["sh", "-ec", &set_up]);
-    let launch = "PATH=/run/tools:$PATH weft launch";
-    lab.ok("host1", &["sh", "-ec", launch]);
-    eventually("the bridge is in the zone", PROPAGATION_TIMEOUT, || {
+    lab.sh("host1", &format!("DELAY={} PATH=/run/tools:$PATH weft launch", delay.as_secs()));
+    eventually("the bridge is in the zone", PROPAGATION_TIMEOUT + delay, || {
         let zone = lab.exec("host1", &["cat", "/run/zone"]);
         ensure(zone.stdout == "trusted\n", format!("{zone:?}"))
     });

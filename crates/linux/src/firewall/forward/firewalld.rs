@@ -81,6 +81,6 @@ pub(super) const TABLE: &str = "firewalld";
 /// The firewalld zone that accepts everything.
 const TRUSTED_ZONE: &str = "trusted";
 const TRUSTED_ZONE_OPTION: &str = "--zone=trusted";
-/// The time limit for one run of `firewall-cmd`. It is generous because firewalld is written in Python, and may be busy
-/// with thousands of rules.
-const FIREWALLD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time limit for one run of `firewall-cmd`. Python takes many seconds to start on a small or busy host, where a
+/// limit that cuts one attempt short cuts all. The command itself gives up on a silent firewalld after 50 seconds.
+const FIREWALLD_TIMEOUT: Duration = Duration::from_secs(60);
