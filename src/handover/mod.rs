@@ -148,9 +148,32 @@ mod tests {
             include_str!("../../tests/released/0.4.0/handover.json"),
         ];
         for line in recordings.into_iter().flat_map(str::lines) {
-            let message: Message = serde_json::from_str(line).unwrap();
-            let recorded = serde_json::from_str(line).unwrap();
-            assert!(contains(&serde_json::to_value(message).unwrap(), &recorded));
+            read_without_loss(line);
         }
+    }
+
+    #[test]
+    fn handovers_of_release_0_5_0_are_read_without_loss_with_and_without_connections() {
+        for (recorded, connections) in [
+            (include_str!("../../tests/released/0.5.0/handover-certificates.json"), 3),
+            (include_str!("../../tests/released/0.5.0/handover-password.json"), 2),
+            (include_str!("../../tests/released/0.5.0/handover-open.json"), 2),
+            (include_str!("../../tests/released/0.5.0/handover-alone.json"), 0),
+        ] {
+            let messages = Vec::from_iter(recorded.lines().map(read_without_loss));
+            let [Message::Offer(offer), Message::Sessions(sessions)] = &messages[..] else {
+                panic!("a handover is an offer and the sessions");
+            };
+            assert!(!offer.descriptors.is_empty());
+            assert_eq!(sessions.sending.len(), connections);
+        }
+    }
+
+    /// Reads a recorded message, and asserts that all its values are written again.
+    fn read_without_loss(line: &str) -> Message {
+        let message: Message = serde_json::from_str(line).unwrap();
+        let recorded = serde_json::from_str(line).unwrap();
+        assert!(contains(&serde_json::to_value(&message).unwrap(), &recorded));
+        message
     }
 }

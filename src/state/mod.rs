@@ -58,7 +58,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand_core::SeedableRng;
-    use weft_peer::state::AttachmentState;
+    use weft_peer::state::{AttachmentState, KnownHosts};
     use weft_router::Identity;
 
     use super::*;
@@ -137,15 +137,105 @@ mod tests {
         assert!(state.hosts.contains_key("32:52:6a:f4:ab:74"));
     }
 
+    #[test]
+    fn states_of_release_0_5_0_are_read_whole_and_written_the_same() {
+        assert_read_whole(include_str!("../../tests/released/0.5.0/state.json"), "b2:e1:b6:6a:36:a4");
+        let recorded = include_str!("../../tests/released/0.5.0/state-certificates.json");
+        let state = assert_read_whole(recorded, "8e:1d:a3:78:09:40");
+        assert!(state.trust.unwrap().network_key.is_some());
+        assert_eq!(state.invitations.len(), 1);
+        assert!(state.hosts.contains_key("8e:1d:a3:78:09:40"));
+    }
+
+    #[test]
+    fn the_directory_of_release_0_5_0_with_a_password_is_read_whole() {
+        let directory = RecordedDirectory::read("password", "6e:75:49:cb:cb:c2");
+        assert!(directory.launched.password && directory.state.trust.is_none());
+        assert_eq!(Vec::from_iter(directory.state.passwords.keys()), ["14b20383", "4dab4c01"]);
+        assert_eq!(directory.history.passwords.used, ["4dab4c01", "14b20383"]);
+        assert_eq!(Vec::from_iter(directory.state.pools.keys()), ["10.32.0.0/12", "10.50.0.0/16"]);
+        assert_eq!(directory.state.exposed.len(), 1);
+        assert!(directory.state.gateways.contains_key("way-out"));
+    }
+
+    #[test]
+    fn the_directory_of_release_0_5_0_with_certificates_is_read_whole() {
+        let directory = RecordedDirectory::read("certificates", "3e:e8:1a:e0:ae:29");
+        assert!(directory.launched.password && directory.state.passwords.is_empty());
+        assert_eq!((directory.state.hosts.len(), directory.state.invitations.len()), (4, 4));
+        assert!(directory.state.trust.unwrap().network_key.is_some());
+        assert!(directory.history.changes["decree"].contains_key("revocation-e2:da:c3:27:a1:63"));
+        let member = &directory.known_hosts[&"3e:59:fc:41:b6:1f".parse().unwrap()];
+        assert_eq!(member.addresses, ["10.77.0.2:6783".parse().unwrap()]);
+        assert!(member.had_share);
+    }
+
+    #[test]
+    fn the_directory_of_release_0_5_0_of_an_open_network_is_read_whole() {
+        let directory = RecordedDirectory::read("open", "aa:8f:b3:bc:72:28");
+        assert!(!directory.launched.password);
+        assert!(directory.state.passwords.is_empty() && directory.state.trust.is_none());
+        assert_eq!(directory.state.targets, ["host1"]);
+        let service = serde_json::to_value(&directory.state.services["store"]).unwrap();
+        assert_eq!(service["manifest"]["publish"]["ports"][0]["port"], 8000);
+
+        // This host has named the first host, and has only learnt of the third.
+        let first = &directory.known_hosts[&"72:70:2e:66:1d:1f".parse().unwrap()];
+        let third = &directory.known_hosts[&"6e:d7:ae:5e:34:84".parse().unwrap()];
+        assert_eq!((first.targets.len(), third.targets.len()), (1, 0));
+        assert_eq!(third.addresses, ["198.18.0.3:6783".parse().unwrap()]);
+    }
+
+    /// What a router loads from a state directory of release 0.5.0.
+    struct RecordedDirectory {
+        state: State,
+        launched: Launched,
+        history: History,
+        known_hosts: KnownHosts,
+    }
+
+    impl RecordedDirectory {
+        /// Loads the directory of this peer, and asserts that nothing is lost. Most loaders return an empty value for a
+        /// file that they cannot read, so each result is compared with its file.
+        fn read(folder: &str, peer: &str) -> Self {
+            let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0").join(folder);
+            let text = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
+            check_readable(&dir).unwrap();
+            let directory = Self {
+                state: assert_written_the_same(&text("state.json"), peer),
+                launched: Launched::last(&dir).unwrap(),
+                history: history::load(&dir),
+                known_hosts: known_hosts::load(&dir),
+            };
+            for (file, written) in [
+                ("launched.json", serde_json::to_string(&directory.launched)),
+                ("history.json", serde_json::to_string(&directory.history)),
+                ("neighbours.json", serde_json::to_string(&directory.known_hosts)),
+                ("events.json", serde_json::to_string(&journal::load(&dir))),
+            ] {
+                assert_eq!(written.unwrap(), text(file), "{file}");
+            }
+            assert!(directory.state.policies.contains_key("default/only-web"));
+            assert!(directory.state.services.contains_key("store"));
+            directory
+        }
+    }
+
     /// Reads the recorded state of this peer, which has one object of each kind, and writes it again.
     fn assert_read_whole(recorded: &str, peer: &str) -> State {
+        let state = assert_written_the_same(recorded, peer);
+        let kinds = [&state.policies, &state.gateways, &state.services];
+        assert_eq!(kinds.map(BTreeMap::len), [1; 3]);
+        assert_eq!((state.passwords.len(), state.operator_labels.len()), (2, 1));
+        state
+    }
+
+    /// Reads the recorded state of this peer, and asserts that it is consistent and is written as it was recorded.
+    fn assert_written_the_same(recorded: &str, peer: &str) -> State {
         let mut state: State = serde_json::from_str(recorded).unwrap();
         assert_eq!(check::problems(&state), Vec::<String>::new());
         let name = state.identity().unwrap().peer_name();
         assert_eq!(name.to_string(), peer);
-        let kinds = [&state.policies, &state.gateways, &state.services];
-        assert_eq!(kinds.map(BTreeMap::len), [1; 3]);
-        assert_eq!((state.passwords.len(), state.operator_labels.len()), (2, 1));
         for pool in state.pools.values_mut() {
             *pool = PoolState::new(&pool.saved().unwrap());
         }

@@ -124,4 +124,15 @@ mod tests {
             assert!(undone.is_undone && undone.words == made.words, "{undone:?}");
         }
     }
+
+    #[test]
+    fn the_record_of_release_0_5_0_undoes_its_setup() {
+        let recorded = include_str!("../../../../tests/released/0.5.0/certificates/setup.json");
+        let [words]: [Words; 1] = serde_json::from_str(recorded).unwrap();
+        let SetupCommand::Cni(args) = CommandLine::try_parse_from(words).unwrap().command else {
+            panic!("it is not `weft setup cni`");
+        };
+        assert!(args.undo);
+        assert_eq!([args.bin_dir, args.conf_dir], ["/opt/plugins", "/etc/networks.d"].map(PathBuf::from));
+    }
 }

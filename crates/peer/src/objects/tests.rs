@@ -1,11 +1,13 @@
 //! Tests of the store as a whole, and of the formats that releases have written.
 
 use serde_json::json;
+use weft_api::compose::ComposeService;
 use weft_api::project::ProjectNetwork;
 use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 
 use super::*;
 use crate::staging::COMMIT_TIMEOUT;
+use crate::state::ServiceRecord;
 
 const PEER: PeerName = PeerName::from_bytes([2; 6]);
 
@@ -160,6 +162,27 @@ fn gossip_of_release_0_4_0_is_read_whole_and_written_the_same() {
     assert_eq!(kinds, all.split(' ').collect());
 }
 
+#[test]
+fn gossip_of_release_0_5_0_is_read_whole_and_written_the_same() {
+    for (recorded, all) in [
+        (
+            include_str!("../../../../tests/released/0.5.0/gossip-certificates.txt"),
+            "carrier compose container declared decree ephemeral fastdp gateway groups host ingress invitation labels \
+             link mac name net outside-name peer policy project relay revocation ring service trust",
+        ),
+        (
+            include_str!("../../../../tests/released/0.5.0/gossip-password.txt"),
+            "carrier container fastdp gateway groups ingress link mac name net password peer policy ring service",
+        ),
+        (
+            include_str!("../../../../tests/released/0.5.0/gossip-open.txt"),
+            "container groups ingress link mac name peer policy ring service",
+        ),
+    ] {
+        assert_eq!(rewrite_gossip(recorded), all.split(' ').collect());
+    }
+}
+
 /// Reads recorded entries, a key and its value on each line, and writes each again. Returns their kinds.
 fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
     let mut kinds = BTreeSet::new();
@@ -192,6 +215,14 @@ fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
         if let Entry::ProjectNetwork(_, record) = &entry {
             let network: ProjectNetwork = serde_json::from_str(record).unwrap();
             assert_eq!(serde_json::to_string(&network).unwrap(), *record);
+        }
+        if let Entry::ComposeService(_, record) = &entry {
+            let service: ComposeService = serde_json::from_str(record).unwrap();
+            assert_eq!(serde_json::to_string(&service).unwrap(), *record);
+        }
+        if let Entry::Declared(_, record) = &entry {
+            let service: ServiceRecord = serde_json::from_str(record).unwrap();
+            assert_eq!(serde_json::to_string(&service).unwrap(), *record);
         }
         assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
         kinds.extend(key.split('/').next());

@@ -136,3 +136,24 @@ impl Folder {
         ]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_folder_of_release_0_5_0_is_selected_by_the_same_files() {
+        let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose/folder");
+        let recorded = Folder::of(&project);
+        assert_eq!(recorded.recorded_names(), ["shop"]);
+        for (path, lines) in recorded.leading_files() {
+            assert_eq!(fs::read_to_string(project.join(path)).unwrap(), format!("{FOLDER_HEADING}\n{lines}"));
+        }
+
+        let directory = tempfile::tempdir().unwrap();
+        let written = Folder::of(directory.path());
+        written.write_record("shop", "", &mut Edit::default()).unwrap();
+        let [now, before] = [written, recorded].map(|folder| fs::read_to_string(folder.path().join("shop/.env")));
+        assert_eq!(now.unwrap(), before.unwrap());
+    }
+}

@@ -121,3 +121,38 @@ fn in_hosts(folder: &Folder) -> Vec<PathBuf> {
 fn record(folder: &Folder) -> PathBuf {
     folder.path().with_file_name(PLACEMENT_FILE)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// All hosts need the same files, whichever release has written them.
+    #[test]
+    fn the_placement_of_release_0_5_0_is_read_whole_and_gives_the_same_files() {
+        let recorded =
+            Folder::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose/folder"));
+        let placement = read(&recorded).unwrap();
+        assert_eq!(Vec::from_iter(placement.hosts()), ["node01", "node02"]);
+        let text = std::fs::read_to_string(record(&recorded)).unwrap();
+        assert_eq!(serde_json::to_string_pretty(&placement).unwrap(), text.trim_end());
+
+        let services = json!({
+            "db": { "volumes": [{ "type": "volume", "source": "data", "target": "/data" }] },
+            "web": { "depends_on": { "db": { "condition": "service_started", "required": true } } },
+        });
+        let project = json!({ "name": "shop", "services": services, "volumes": { "data": {} } });
+        let project: Project = serde_json::from_value(project).unwrap();
+        let texts = by_host(&Plan::new(&project, &placement));
+        assert_eq!(texts.len(), in_hosts(&recorded).len() + 1);
+
+        let directory = tempfile::tempdir().unwrap();
+        let written = Folder::of(directory.path());
+        for (name, text) in texts {
+            written.write(&name, &text, &mut Edit::default()).unwrap();
+            let [now, before] = [&written, &recorded].map(|folder| std::fs::read_to_string(folder.path().join(&name)));
+            assert_eq!(now.unwrap(), before.unwrap(), "{name}");
+        }
+    }
+}

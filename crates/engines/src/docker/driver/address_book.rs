@@ -126,6 +126,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_book_of_release_0_5_0_is_read_whole_and_written_the_same() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0.5.0/certificates");
+        let book = BookFile::new(&dir).read();
+        assert_eq!(book.get("172.16.166.216".parse().unwrap()).unwrap().name, "shop-db-1");
+        let recorded = std::fs::read_to_string(dir.join(ADDRESS_BOOK_FILE)).unwrap();
+        assert_eq!(serde_json::to_string(&book).unwrap(), recorded);
+    }
+
+    #[test]
     fn an_address_belongs_to_its_last_holder_and_the_current_ones_are_the_newest() {
         let mut book = AddressBook::default();
         book.record(vec![entry(1, "api"), entry(2, "db")]);

@@ -79,6 +79,34 @@ fn the_file_of_release_0_4_0_is_read_whole_and_written_the_same() {
     assert_eq!(avoiding.subnets_of("back"), [cidr("172.16.80.0/21")]);
 }
 
+#[test]
+fn the_single_file_of_release_0_5_0_is_read_whole_and_written_the_same() {
+    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/single/compose.weft.yaml");
+    let read = Networks::parse(recorded).unwrap();
+    assert!(!read.is_fallback());
+    assert_eq!(read.to_string(), recorded);
+
+    let mut project = project(json!({ "back": { "internal": true }, "front": {} }));
+    project.name = "blog".to_owned();
+    assert_eq!(Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), false).unwrap(), read);
+}
+
+#[test]
+fn the_networks_in_the_folder_of_release_0_5_0_are_read_whole_and_written_the_same() {
+    let project =
+        project(json!({ "back": { "name": "shop_back", "internal": true }, "front": { "name": "shop_front" } }));
+    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/folder/.weft/shop/networks.yaml");
+    let bridges = Networks::parse(recorded).unwrap();
+    assert_eq!(bridges.to_string(), recorded);
+    assert_eq!(on_bridges(&project, &Networks::default(), &Surroundings::default()), bridges);
+
+    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/folder/.weft/fallback.yaml");
+    let fallback = Networks::parse(recorded).unwrap();
+    assert!(fallback.is_fallback());
+    assert_eq!(fallback.to_string(), recorded);
+    assert_eq!(Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), true).unwrap(), fallback);
+}
+
 fn project(networks: Value) -> Project {
     let mut project = json!({ "name": "shop" });
     project["networks"] = networks;

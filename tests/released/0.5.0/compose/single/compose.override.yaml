@@ -1,0 +1,2 @@
+--- # Added by `weft setup compose`.
+include: [compose.weft.yaml]
