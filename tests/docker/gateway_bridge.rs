@@ -26,7 +26,7 @@ const UPGRADE: &str = "install /run/next /usr/local/bin/weft && weft restart";
 const PLUGIN_SOCKET: &str = "docker/plugins/weft.sock";
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn an_upgraded_host_that_follows_the_check_closes_its_port() {
     let bed = hardened_host("with_ufw; with_docker_user; ufw route delete allow to any port 80");
     launch_0_4_0(&bed);
@@ -51,7 +51,7 @@ fn an_upgraded_host_that_follows_the_check_closes_its_port() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn an_unused_link_local_bridge_stays_only_while_the_owners_rules_name_it() {
     let bed = Bed::up(1);
     launch_0_4_0(&bed);
@@ -146,7 +146,7 @@ fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn the_plugin_of_0_4_0_does_not_undo_the_replacement_of_its_bridge() {
     let bed = Bed::up(1);
     launch_0_4_0(&bed);
@@ -157,7 +157,7 @@ fn the_plugin_of_0_4_0_does_not_undo_the_replacement_of_its_bridge() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn a_replaced_plugin_leaves_the_creation_of_the_bridge_to_that_of_0_4_0() {
     let bed = hosts(1);
     wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");

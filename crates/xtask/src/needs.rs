@@ -25,6 +25,8 @@ pub(crate) enum Need {
     Prometheus,
     Ansible,
     LastRelease,
+    /// It follows [`Self::LastRelease`], since its longer list of programs must replace that one's.
+    Release0_4_0,
     OlderReleases,
     /// More processor time than a run after each edit should take. Every machine has it.
     Time,
@@ -44,12 +46,13 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 impl Need {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Root,
         Self::BridgeFilter,
         Self::Prometheus,
         Self::Ansible,
         Self::LastRelease,
+        Self::Release0_4_0,
         Self::OlderReleases,
         Self::Time,
     ];
@@ -62,6 +65,7 @@ impl Need {
             Self::Prometheus => "Prometheus",
             Self::Ansible => "Ansible",
             Self::LastRelease => "the last release",
+            Self::Release0_4_0 => "release 0.4.0",
             Self::OlderReleases => "older releases",
             Self::Time => "time",
         }
@@ -74,7 +78,7 @@ impl Need {
         needs.ok_or_else(|| format!("{reason:?} is no list of these needs: {}", Self::ALL.map(Self::name).join(", ")))
     }
 
-    /// Returns whether CI must meet the need. Only the last release is promised to work beside this version.
+    /// Returns whether CI must meet the need. No task builds the programs of the older releases.
     pub(crate) fn is_required_in_ci(self) -> bool {
         self != Self::OlderReleases
     }
@@ -91,6 +95,7 @@ impl Need {
             Self::Prometheus => Ok(vec![("WEFT_TEST_PROMETHEUS", prometheus::programs()?.into())]),
             Self::Ansible => require_packages(&[("ansible-playbook", "ansible-core")]).map(|()| Vec::new()),
             Self::LastRelease => Ok(vec![(released::VARIABLE, released::up_to_the_last()?.into())]),
+            Self::Release0_4_0 => Ok(vec![(released::VARIABLE, released::with_0_4_0()?.into())]),
             Self::OlderReleases => released::check_older().map(|()| Vec::new()),
             Self::Time => Ok(Vec::new()),
         }

@@ -56,7 +56,7 @@ pub(crate) fn check(chosen: &[String]) -> Result<(), String> {
     let parts = if chosen.is_empty() { PARTS.to_vec() } else { chosen.iter().map(String::as_str).collect() };
     prepare_for_namespaces()?;
     let commit = clean_commit()?;
-    released::build_last()?;
+    released::build_missing()?;
     let xtask = own_program()?;
     resume(&built("release-check.tsv")?, &commit, &parts, |part| {
         ensure_unchanged(&commit)?;

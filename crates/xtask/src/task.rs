@@ -28,7 +28,7 @@ pub(crate) enum Task {
     /// Run the tests with needs that `test` has built
     #[command(hide = true)]
     TestBuilt(suite::Selection),
-    /// Build the last release for the tests of upgrades, unless WEFT_RELEASED names its program
+    /// Build the last release and 0.4.0 for the tests of upgrades, unless WEFT_RELEASED names their programs
     LastRelease,
     /// Test weft with real Docker daemons, as three hosts on this machine (root)
     Docker(docker::Options),
@@ -97,7 +97,7 @@ impl Task {
             Self::Lab => lab(),
             Self::Test(selection) => suite::run(&selection),
             Self::TestBuilt(selection) => suite::run_built(&selection),
-            Self::LastRelease => released::build_last(),
+            Self::LastRelease => released::build_missing(),
             Self::Docker(options) => docker::test(&options),
             Self::Kubernetes(options) => kubernetes::test(&options),
             Self::Manifest => chart::write_manifest(),

@@ -1,4 +1,4 @@
-//! Project networks on the fast datapath: the other modules' guards hold there too, and beside the last release.
+//! Project networks on the fast datapath: the other modules' guards hold there too, and beside release 0.4.0.
 
 use support::bed::{Bed, INTERNET};
 use support::programs::release;
@@ -33,7 +33,8 @@ fn containers_are_back_with_their_policies_after_each_restart() {
 }
 
 #[test]
-fn a_project_spans_two_fast_hosts_and_one_of_the_last_release() {
+#[ignore = "needs release 0.4.0"]
+fn a_project_spans_two_fast_hosts_and_one_of_release_0_4_0() {
     let bed = Bed::up(3);
     bed.sh("node03", &format!("rm /run/bin/weft; install {} /usr/local/bin/weft", release("0.4.0")));
     bed.ok("node01", &[&["weft", "launch"], &ALL_FAST[..]].concat());

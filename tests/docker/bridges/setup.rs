@@ -16,7 +16,7 @@ const HEAD: &str =
 const DRIVERS: &str = "docker network inspect -f '{{.Driver}} {{.IPAM.Driver}}'";
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn a_project_of_0_4_0_moves_only_when_asked_and_keeps_its_volumes() {
     let bed = Bed::up(2);
     bed.sh("node02", &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", release("0.4.0")));
@@ -71,7 +71,7 @@ fn a_project_of_0_4_0_moves_only_when_asked_and_keeps_its_volumes() {
 }
 
 #[test]
-#[ignore = "needs the last release"]
+#[ignore = "needs release 0.4.0"]
 fn a_host_with_0_4_0_refuses_the_new_files() {
     let bed = Bed::up(1);
     write(&bed, HOST, "shop", "services: {web: *server}");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{built, last_release, on_hosts, release, released};
+use support::programs::{built, has_version, last_release, on_hosts, release, released};
 use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
@@ -217,7 +217,7 @@ fn ordinary_uses_end_as_with_the_last_release_except_for_its_listed_faults() {
     let (before, now) = play_with_both("last", &last_release(), &on_hosts());
     let mut complaints = Vec::new();
     for ((step, before), now) in steps().iter().zip(&before).zip(&now) {
-        let mends_fault = step.fault_of("0.4.0").is_some();
+        let mends_fault = step.is_fault_of(&last_release());
         if now.code != Some(step.code) || differs(before, now) != mends_fault {
             complaints.push(format!("{step:?}\n  before: {before:?}\n  now: {now:?}"));
         }
@@ -253,6 +253,11 @@ impl Step {
     fn fault_of(&self, release: &str) -> Option<&'static str> {
         self.remark.strip_prefix(release)
     }
+
+    /// Returns whether the remark begins with this program's version.
+    fn is_fault_of(&self, program: &str) -> bool {
+        self.remark.split_once(' ').is_some_and(|(version, _)| has_version(program, version))
+    }
 }
 
 fn steps() -> Vec<Step> {
@@ -287,7 +292,7 @@ fn play(name: &str, program: &str) -> Vec<Outcome> {
     let outcomes = steps().into_iter().map(|step| {
         let script = format!("cd {}; PATH=$PWD:$PATH; {}", shared.path().display(), step.line);
         // A known fault would only make the wait as long as possible.
-        let is_hopeless = program != on_hosts() && step.fault_of("0.4.0").is_some();
+        let is_hopeless = step.is_fault_of(program);
         let deadline = Instant::now() + PROPAGATION_TIMEOUT * if is_hopeless { 1 } else { 4 };
         loop {
             let outcome = lab.exec(step.node, &["bash", "-c", &script]);

@@ -57,8 +57,8 @@ fn a_network_travels_in_clear_only_while_both_hosts_list_it() {
 }
 
 #[test]
-#[ignore = "needs root and the last release"]
-fn the_last_release_gets_other_networks_sealed_until_it_is_upgraded_and_told_otherwise() {
+#[ignore = "needs root and release 0.4.0"]
+fn release_0_4_0_gets_other_networks_sealed_until_it_is_upgraded_and_told_otherwise() {
     let lab = Lab::bare("fastold", 3, 0);
     lab.launch(2, &ALL_FAST);
     let old = release("0.4.0");
