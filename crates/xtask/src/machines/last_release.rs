@@ -1,5 +1,5 @@
 //! Two machines with the last release's package and a Compose project are upgraded without a lost request, and then go
-//! back, both by the manual's commands: once right away, and once after their gateway bridges were replaced.
+//! back, both by the manual's commands.
 
 use std::path::Path;
 
@@ -34,16 +34,6 @@ done >>/shop/requests 2>&1
 END
 docker compose up -d $(hostname) client";
 
-/// Runs the commands with which `weft check` says to replace the gateway bridge of the last release.
-const REPLACE_BRIDGE: &str = r#"remedy=$(weft check --local | sed -n 's/.*To replace the bridge, run `\(.*\)`.*/\1/p')
-[ -n "$remedy" ]; eval "$remedy""#;
-
-/// The changelog's step for going back from a new gateway bridge.
-const REMOVE_BRIDGE: &str = "docker stop $(docker ps -q); docker network rm docker_gwbridge";
-/// The changelog's condition for starting the containers again. Until it holds, Docker and the last release may both try
-/// to create the bridge.
-const HAS_BRIDGE: &str = "docker network inspect docker_gwbridge | grep 169.254.128.0/20";
-
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&["trixie"])?;
@@ -66,26 +56,12 @@ pub(super) fn run(program: &Path) -> Result<(), String> {
     upgrade_all(&machines, &manual)?;
     for machine in &machines {
         go_back(machine, &manual)?;
-        wait_until_answered(&machines)?;
+        wait_until_healthy(&machines)?;
     }
-    wait_until_healthy(&machines)?;
     println!("== both are back on {LAST_VERSION}, with the containers that ran throughout");
 
-    upgrade_all(&machines, &manual)?;
-    in_parallel(&machines, |machine| machine.sh(REPLACE_BRIDGE))?;
-    wait_until_healthy(&machines)?;
     recreate_containers(&machines)?;
-    println!("== both have a new gateway bridge, by the commands that `weft check` printed");
-
-    for machine in &machines {
-        go_back(machine, &manual)?;
-        machine.sh(REMOVE_BRIDGE)?;
-        machine.wait("the last release has created its bridge", START_TIMEOUT, HAS_BRIDGE)?;
-        machine.sh("cd shop; docker compose start $(hostname) client")?;
-        wait_until_answered(&machines)?;
-    }
-    recreate_containers(&machines)?;
-    println!("== both are back on {LAST_VERSION}, where restarted and new containers work");
+    println!("== new containers work on {LAST_VERSION}");
     Ok(())
 }
 
@@ -94,7 +70,7 @@ fn upgrade_all(machines: &[Machine<'_>], manual: &Manual) -> Result<(), String> 
     in_parallel(machines, |machine| machine.sh(": >shop/requests"))?;
     for machine in machines {
         upgrade(machine, manual)?;
-        wait_until_answered(machines)?;
+        wait_until_healthy(machines)?;
     }
     let answered = in_parallel(machines, |machine| {
         machine.sh("if grep -nvx hello shop/requests; then exit 1; fi; wc -l <shop/requests")
@@ -126,19 +102,12 @@ fn recreate_containers(machines: &[Machine<'_>]) -> Result<(), String> {
     wait_until_healthy(machines)
 }
 
+/// Waits until each client has had thirty new answers in a row, and `weft check` finds no problem.
 fn wait_until_healthy(machines: &[Machine<'_>]) -> Result<(), String> {
-    wait_until_answered(machines)?;
-    in_parallel(machines, |machine| machine.wait("all is well", START_TIMEOUT, "weft check")).map(drop)
-}
-
-/// Waits until each client has had thirty new answers in a row, and `weft check` names no problem but the old bridge.
-fn wait_until_answered(machines: &[Machine<'_>]) -> Result<(), String> {
     in_parallel(machines, |machine| {
         let script = "timeout 120 tail -n 0 -f shop/requests | head -n 30 >latest; sort latest | uniq -c
             [ $(grep -cx hello latest) = 30 ]
-            weft check >verdict && exit; cat verdict
-            grep -q '2 hosts, 1 link' verdict
-            ! head -n -1 verdict | grep -v 'docker_gwbridge has the subnet 169.254.128.0/20'";
+            weft check";
         machine.wait("requests are answered", START_TIMEOUT, script)
     })
     .map(drop)
