@@ -10,8 +10,6 @@ has_weft_network() { [ -z "$REFERENCE" ] || ensure weft; until docker network in
 launch() { choose_release "${1:-}"; weft launch && has_weft_network; }
 join() { choose_release "${1:-}"; weft join "$TOKEN" && has_weft_network; }
 upgrade() { ln -sf "$NEW" /run/bin/weft; heal; weft restart; }
-# The last release joins no bridges.
-is_possible() { [ -n "$REFERENCE" ] || [[ $1 != mesh && $1 != shop ]] || [[ $(weft --version) != *' 0.4.'* ]]; }
 
 subnet() { case $1 in weft) echo 10.32.0.0/12 ;; blog_default) echo 10.68.0.0/22 ;; mesh) echo 172.16.200.0/22 ;; esac; }
 # Prints the option for the fixed address of the container cN on a network.
@@ -29,11 +27,10 @@ ensure() {
   docker network create "${options[@]}" "$1"
 }
 # run NAME NETWORK [OPTION...]
-run() { is_possible "$2" || return 0; ensure "$2" && docker run -d --name "$1" --net "${@:2}" server; }
+run() { ensure "$2" && docker run -d --name "$1" --net "${@:2}" server; }
 # connect NAME NETWORK [OPTION...]
-connect() { is_possible "$2" || return 0; ensure "$2" && docker network connect "${@:3}" "$2" "$1"; }
+connect() { ensure "$2" && docker network connect "${@:3}" "$2" "$1"; }
 compose() {
-  is_possible shop || return 0
   cd "$SHARED/shop" && { [ -e compose.override.yaml ] || weft setup compose; } && docker compose --progress quiet "$@"
 }
 pid_of() { docker inspect -f '{{.State.Pid}}' "$1"; }

@@ -35,8 +35,6 @@ pub(super) struct Facts {
     pub(super) is_reference: bool,
     /// The hosts that have joined, each with whether it has a scope.
     pub(super) hosts: BTreeMap<usize, bool>,
-    /// The hosts that run the last release, which neither keeps a container's address nor restores its default route.
-    pub(super) old_hosts: BTreeSet<usize>,
     pub(super) has_policy: bool,
     pub(super) is_published: bool,
     /// The ids of the containers that their restart policies must keep running.
@@ -83,10 +81,8 @@ impl Model<'_> {
                 Box::new(|| self.names(client)),
                 Box::new(|| self.services(client)),
                 Box::new(|| Vec::from_iter(way_out(client))),
+                Box::new(|| Vec::from_iter(own_address(client))),
             ];
-            if !self.facts.old_hosts.contains(&client.host) {
-                own.push(Box::new(|| Vec::from_iter(own_address(client))));
-            }
             for server in self.running().filter(|server| server.id != client.id) {
                 own.push(Box::new(move || self.reach(client, server)));
             }

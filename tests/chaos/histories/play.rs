@@ -213,8 +213,6 @@ impl Player<'_> {
             }
         }
         match words {
-            ["launch" | "join", "old"] => drop(self.facts.old_hosts.insert(host)),
-            ["upgrade" | "reboot" | "power_cut"] => drop(self.facts.old_hosts.remove(&host)),
             ["policy" | "no_policy"] if has_succeeded => self.facts.has_policy = words == ["policy"],
             ["publish" | "no_publish"] if has_succeeded => self.facts.is_published = words == ["publish"],
             _ => {}
@@ -230,8 +228,10 @@ impl Player<'_> {
                 self.facts.due.insert(container.id.clone());
             }
         }
-        let is_promised = |found: &&Container| !self.facts.is_reference && !self.facts.old_hosts.contains(&found.host);
-        self.kept.update(&Vec::from_iter(self.containers.iter().filter(is_promised)))
+        if self.facts.is_reference {
+            return Vec::new();
+        }
+        self.kept.update(&Vec::from_iter(&self.containers))
     }
 
     fn wait_for_containers(&mut self) -> Vec<Complaint> {
