@@ -48,21 +48,6 @@ subjects:
   name: weft
   namespace: kube-system
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: weft-metrics
-  namespace: kube-system
-  labels: { app: weft }
-  annotations: { prometheus.io/scrape: "true", prometheus.io/port: "6782" }
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: { app: weft }
-  # The pods declare no port: a new one could not start beside the old one then.
-  ports:
-  - { name: metrics, port: 6782 }
----
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -123,8 +108,6 @@ spec:
           value: "yes"
         - name: WEFT_PASSWORD
           valueFrom: {"secretKeyRef":{"key":"password","name":"weft"}}
-        - name: WEFT_STATUS_ADDR
-          value: "0.0.0.0:6782"
         - name: WEFT_STATUS_PRIVATE
           value: "yes"
         securityContext:

@@ -26,7 +26,9 @@ pub(crate) fn router_is_gone(cluster: &Cluster) -> String {
     cluster.kubectl(&format!("delete pod -n kube-system {router}"));
     cluster.kubectl(&format!("wait node/n2 --for=condition=Ready=False --timeout={}s", CLUSTER_TIMEOUT.as_secs()));
     eventually("the alert's metric counts the node", CLUSTER_TIMEOUT, || {
-        let metrics = cluster.in_pod("a", "wget -qO- http://10.88.0.1:6782/metrics").stdout;
+        let request =
+            r"exec 3<>/dev/tcp/127.0.0.1/6782; printf 'GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3; cat <&3";
+        let metrics = cluster.on("n1", request).stdout;
         ensure(metrics.contains("weft_peers{state=\"unreachable\"} 1"), metrics)
     });
     cluster.wait_for_endpoints("web", &["web-1", "web-2"]);

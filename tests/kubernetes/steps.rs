@@ -29,7 +29,7 @@ pub(crate) const KUBEADM: &[Step] = &[
     step("the same with default deny", services::with_default_deny),
     step("policies mean what the API says", policies::check_all_cases),
     step("a ClusterNetworkPolicy", policies::cluster_network_policy),
-    step("Prometheus finds the metrics", metrics),
+    step("Prometheus finds the metrics once they are enabled", metrics),
     step("NetworkUnavailable is cleared", network_unavailable_is_cleared),
     step("containers of podman and Docker", outside::join),
     step("`helm upgrade`", lifecycle::upgrade),
@@ -63,8 +63,14 @@ const fn required(name: &'static str, run: fn(&Cluster) -> String) -> Step {
     Step { name, is_required: true, run }
 }
 
-/// Checks that each node is an endpoint of the metrics Service, and serves a pod the metrics but not the report.
+/// Checks that a pod cannot read the metrics until the chart's value asks for them. Each node is then an endpoint of the
+/// metrics Service, and serves a pod the metrics but not the report.
 fn metrics(cluster: &Cluster) -> String {
+    let refusal = cluster.in_pod("b", "wget -qO- http://10.88.0.1:6782/metrics").any_failure();
+    assert!(refusal.contains("refused"), "{refusal}");
+    cluster.helm(&format!("upgrade weft {} --reuse-values --set metrics.enabled=true", lifecycle::CHART));
+    lifecycle::wait_for_rollout(cluster);
+
     let slices = cluster.get("endpointslices -n kube-system -l kubernetes.io/service-name=weft-metrics");
     let endpoints = slices["items"][0]["endpoints"].as_array().unwrap();
     let port = &slices["items"][0]["ports"][0]["port"];

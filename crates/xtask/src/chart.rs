@@ -36,6 +36,7 @@ pub(crate) fn lint() -> Result<(), String> {
             .run()?;
     }
     check_values()?;
+    check_metrics_port()?;
     if fs::read_to_string(project_root().join(MANIFEST)).ok() != Some(manifest()?) {
         return Err(format!("{MANIFEST} differs from the chart: run `cargo xtask manifest`"));
     }
@@ -53,6 +54,30 @@ fn check_values() -> Result<(), String> {
     ] {
         if render(&value)?.matches(&expected).count() != times {
             return Err(format!("with {value}, the chart does not have {expected:?} {times} times"));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the metrics port leaves loopback and gets its Service only if a value asks for the metrics.
+fn check_metrics_port() -> Result<(), String> {
+    for (values, is_open) in [
+        ("--set=image.tag=latest", false),
+        ("--set=metrics.address=[::]", false),
+        ("--set=metrics.enabled=true", true),
+        ("--set=metrics.serviceMonitor.enabled=true", true),
+    ] {
+        let text = render(values)?;
+        for (part, is_expected) in [
+            ("name: WEFT_STATUS_ADDR\n", is_open),
+            ("value: \"0.0.0.0:6782\"\n", is_open),
+            ("name: weft-metrics\n", is_open),
+            ("name: WEFT_STATUS_PRIVATE\n", true),
+        ] {
+            if text.contains(part) != is_expected {
+                let fault = if is_expected { "lacks" } else { "has" };
+                return Err(format!("with {values}, the chart {fault} {part:?}"));
+            }
         }
     }
     Ok(())

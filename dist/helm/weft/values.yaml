@@ -22,10 +22,11 @@ password:
 
 metrics:
   # Whether other machines may read /metrics at port 6782 of each node, as a headless Service tells Prometheus.
-  enabled: true
-  # "[::]" where nodes have IPv6 alone.
+  # The metrics name containers, hosts and services, and need no credential. Otherwise the port is on loopback only.
+  enabled: false
+  # The address of that port if it is open: "[::]" where nodes have IPv6 alone.
   address: 0.0.0.0
-  # For the Prometheus Operator.
+  # For the Prometheus Operator. It implies `enabled`.
   serviceMonitor:
     enabled: false
     labels: {}

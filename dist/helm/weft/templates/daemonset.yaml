@@ -4,10 +4,12 @@
 {{- if not .Values.ranges }}
 {{- $_ := set $env "WEFT_KUBERNETES_RANGE" "yes" }}
 {{- end }}
-{{- if .Values.metrics.enabled }}
+{{- /* Otherwise the router listens at 127.0.0.1:6782, where the kubelet probes it. */}}
+{{- if or .Values.metrics.enabled .Values.metrics.serviceMonitor.enabled }}
 {{- $_ := set $env "WEFT_STATUS_ADDR" (printf "%s:6782" .Values.metrics.address) }}
-{{- $_ := set $env "WEFT_STATUS_PRIVATE" "yes" }}
 {{- end }}
+{{- /* This also holds for an address that is given in `env`. */}}
+{{- $_ := set $env "WEFT_STATUS_PRIVATE" "yes" }}
 {{- /* Docker is no concern of this router. */}}
 {{- $env = merge $env (dict "WEFT_DOCKER_SOCKET" "off" "WEFT_NO_PLUGIN" "yes" "WEFT_NO_PROXY" "yes") }}
 {{- range $name, $value := .Values.env }}

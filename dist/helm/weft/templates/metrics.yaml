@@ -1,4 +1,4 @@
-{{- if .Values.metrics.enabled }}
+{{- if or .Values.metrics.enabled .Values.metrics.serviceMonitor.enabled }}
 apiVersion: v1
 kind: Service
 metadata:

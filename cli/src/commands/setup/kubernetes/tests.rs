@@ -38,9 +38,8 @@ fn texts(list: &Value) -> Vec<&str> {
     list.as_array().unwrap().iter().map(|text| text.as_str().unwrap()).collect()
 }
 
-/// Values that only the cluster knows are left out.
-#[test]
-fn the_router_accepts_the_arguments_and_variables_of_the_manifest() {
+/// Returns the settings that the manifest gives the router. Values that only the cluster knows are left out.
+fn router_settings() -> Settings {
     let router = container("weft");
     let command = LaunchArgs::augment_args(Command::new("launch"));
     let mut words: Vec<String> = texts(&router["args"]).into_iter().map(str::to_owned).collect();
@@ -58,15 +57,31 @@ fn the_router_accepts_the_arguments_and_variables_of_the_manifest() {
         }
     }
     let matches = command.clone().try_get_matches_from(&words).unwrap();
-    let args = Settings::merge(Layers { flags: flags::from_command_line(&matches), ..Layers::default() }).unwrap();
-    assert!(args.foreground && args.takeover && args.kubernetes);
-    let page = args.status_addr.unwrap();
-    assert!(page.ip().is_unspecified() && args.status_private);
+    Settings::merge(Layers { flags: flags::from_command_line(&matches), ..Layers::default() }).unwrap()
+}
+
+#[test]
+fn the_router_accepts_the_arguments_and_variables_of_the_manifest() {
+    let settings = router_settings();
+    assert!(settings.foreground && settings.takeover && settings.kubernetes);
+    assert_mounted(&container("weft"), &[settings.state_dir.as_path(), Path::new("/run/weft")]);
+}
+
+#[test]
+fn the_manifest_serves_metrics_only_on_loopback_where_the_probes_ask() {
+    let settings = router_settings();
+    let address = settings.status_addr.unwrap();
+    assert!(address.ip().is_loopback(), "{address}");
+    assert_eq!((settings.metrics_addr, settings.http_addr), (None, None));
+    assert!(objects().iter().all(|object| object["kind"] != "Service"));
+
+    // The kubelet shares the node's loopback interface only with a pod in the node's network.
+    assert_eq!(pod()["hostNetwork"], true);
     for probe in ["livenessProbe", "readinessProbe"] {
-        assert_eq!(router[probe]["httpGet"]["port"], page.port());
+        let request = &container("weft")[probe]["httpGet"];
+        assert_eq!(request["host"], address.ip().to_string());
+        assert_eq!(request["port"], address.port());
     }
-    assert_eq!(object("Service")["spec"]["ports"][0]["port"], page.port());
-    assert_mounted(&router, &[args.state_dir.as_path(), Path::new("/run/weft")]);
 }
 
 #[test]
