@@ -76,12 +76,12 @@ fn unreachable_owners_are_shown_with_the_advice_to_remove_a_host() {
 }
 
 #[test]
-fn an_open_network_is_shown_with_the_advice_to_invite() {
+fn a_waiting_host_is_shown_as_a_note_and_its_nickname_stays_text() {
     let mut report = report(1, false);
-    report["warnings"] = json!([weft_api::report::OPEN_WARNING]);
-    report["codes"] = json!({ "warnings": [{ "code": "no_password" }] });
+    report["warnings"] = json!(["<b>h2</b> is waiting to join"]);
+    report["codes"] = json!({ "warnings": [{ "code": "other", "subcode": "host_waiting" }] });
     let page = browse(serve(report, ""), &[]);
-    assert!(page.contains(">Note: anybody who reaches this host can join."), "{page}");
+    assert!(page.contains(">Note: &lt;b&gt;h2&lt;/b&gt; is waiting to join."), "{page}");
 }
 
 #[test]

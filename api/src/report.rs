@@ -13,7 +13,7 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
-/// The warning of a router that has no password. Released programs know it by this text.
+/// The warning of a router before release 0.6.0 that has no password.
 pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
 
 /// The full status report.
@@ -188,9 +188,9 @@ weft_wire::labelled! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
     pub enum Encryption {
-        /// Only peers that know the password or have a certificate can join.
+        /// Only peers that were named, know the password or have a certificate can join.
         Enabled = "enabled (password)",
-        /// Anyone can join: traffic is encrypted, but peers are not authenticated.
+        /// Anyone can join. Only a router before release 0.6.0 reports this.
         Open = "OPEN to anybody (no password)",
     }
 }

@@ -65,7 +65,7 @@ pub struct Convert {
     pub force: bool,
 }
 
-/// The request `POST /invitations`: creates an invitation. A host that is alone and has no password first creates a
+/// The request `POST /invitations`: creates an invitation. A host that was given no password first creates a
 /// network with certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invite {

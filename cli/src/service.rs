@@ -12,7 +12,7 @@ use weft_api::routes::DEFAULT_SOCKET;
 use weft_api::values::decoded;
 pub(crate) use weft_daemon::process::program::UNIT;
 use weft_linux::system::files;
-use weft_settings::file::{DEFAULT_CONFIG_PATH, with_values};
+use weft_settings::file::{DEFAULT_CONFIG_PATH, with_values, without_saved_values};
 use weft_settings::paths::DEFAULT_STATE_DIR;
 use weft_settings::{Settings, Source, Value};
 
@@ -23,8 +23,9 @@ const UNIT_TEMPLATE: &str = include_str!("../../dist/weft.service");
 const PROGRAM: &str = "/usr/local/bin/weft";
 /// The directories of unit files: first the one for manual installations, then those of packages.
 const UNIT_DIRECTORIES: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
-/// The settings that are not saved for the service: those that apply to one launch, and the password, which a certificate replaces.
-const UNSAVED_SETTINGS: [&str; 9] = [
+/// The settings that are not saved for the service: those that apply to one launch, and the password, which only
+/// a host without a certificate needs.
+const UNSAVED_SETTINGS: [&str; 10] = [
     "foreground",
     "takeover",
     "detached",
@@ -32,6 +33,7 @@ const UNSAVED_SETTINGS: [&str; 9] = [
     "resume",
     "no-resume",
     "no-restart",
+    "no-service",
     "password",
     "password-file",
 ];
@@ -47,16 +49,27 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
-    /// Adds the given settings to the present file. Relative paths are resolved against `directory`.
-    pub(crate) fn with(settings: &Settings, directory: &Path) -> anyhow::Result<Self> {
+    /// Adds these values to the present file. Relative paths are resolved against `directory`.
+    pub(crate) fn with(values: &[&Value], directory: &Path) -> anyhow::Result<Self> {
+        Self::edited(|text| {
+            with_values(text, values, directory).with_context(|| {
+                format!("the settings cannot be added to {DEFAULT_CONFIG_PATH}: put them there yourself")
+            })
+        })
+    }
+
+    /// Removes from the present file the values that a command has added, and keeps those that were written by hand.
+    pub(crate) fn without_saved_values() -> anyhow::Result<Self> {
+        Self::edited(|text| Ok(without_saved_values(text)))
+    }
+
+    fn edited(edit: impl FnOnce(&str) -> anyhow::Result<String>) -> anyhow::Result<Self> {
         let before = match files::read(DEFAULT_CONFIG_PATH, files::MAX_SETTINGS_FILE_SIZE) {
             Ok(bytes) => decoded(&bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => CONFIG_FILE_HEADER.to_owned(),
             Err(error) => return Err(error).with_context(|| format!("cannot read {DEFAULT_CONFIG_PATH}")),
         };
-        let text = with_values(&before, &given_values(settings), directory).with_context(|| {
-            format!("the settings cannot be added to {DEFAULT_CONFIG_PATH}: put them there yourself")
-        })?;
+        let text = edit(&before)?;
         Ok(Self { has_changes: !text.lines().eq(before.lines()), text })
     }
 
@@ -79,10 +92,15 @@ impl Configuration {
 pub(crate) fn given_values(settings: &Settings) -> Vec<&Value> {
     let given = settings.values().iter().filter(|value| match &value.source {
         Source::Flag | Source::Variable(_) => true,
-        Source::File { path, .. } => path != Path::new(DEFAULT_CONFIG_PATH),
+        Source::File { .. } => !is_saved(&value.source),
         Source::Default | Source::Network | Source::Set => false,
     });
     given.filter(|value| !UNSAVED_SETTINGS.contains(&value.definition.name)).collect()
+}
+
+/// Returns whether a value comes from the service's own configuration file.
+pub(crate) fn is_saved(source: &Source) -> bool {
+    matches!(source, Source::File { path, .. } if path == Path::new(DEFAULT_CONFIG_PATH))
 }
 
 /// Returns whether this host runs systemd, and the socket and state directory are the defaults that the service uses.
@@ -92,6 +110,18 @@ pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
 
 fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
+}
+
+/// Returns whether this process runs in the cgroup of weft's service.
+pub(crate) fn is_in_unit() -> bool {
+    unit_of(Path::new("/proc/self")).as_deref() == Some(UNIT)
+}
+
+/// Returns the service in whose cgroup a process runs, given its directory in `/proc`.
+pub(crate) fn unit_of(process: &Path) -> Option<String> {
+    let cgroups = fs::read_to_string(process.join("cgroup")).ok()?;
+    let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
+    names.find(|name| name.ends_with(".service")).map(str::to_owned)
 }
 
 /// Says what must run at boot, if this host has no systemd to do it.

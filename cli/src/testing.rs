@@ -42,7 +42,7 @@ pub(crate) fn fresh() -> Report {
         protocol: "1".to_owned(),
         name: peer(1),
         nickname: "host1".to_owned(),
-        encryption: Encryption::Open,
+        encryption: Encryption::Enabled,
         certificates: false,
         discovery: true,
         cluster: "weft".to_owned(),
@@ -82,7 +82,7 @@ pub(crate) fn fresh() -> Report {
         policies: 0,
         unlabelled: Vec::new(),
         kubernetes: None,
-        warnings: vec!["no password: anybody who reaches port 6783 can join".to_owned()],
+        warnings: vec!["the state cannot be written".to_owned()],
     }
 }
 

@@ -20,6 +20,8 @@ weft_wire::labelled! {
         OutsideNames = "names",
         /// The router sends its containers to hosts that ask for discovery.
         Discovery = "discovery",
+        /// Without a password or a certificate, the router admits only the hosts that it has named.
+        Pairing = "pairing",
     }
 }
 
@@ -34,6 +36,7 @@ impl Capability {
             | Self::KeptShares
             | Self::OutsideNames => (0, 4),
             Self::Discovery => (0, 5),
+            Self::Pairing => (0, 6),
         };
         let mut numbers = version.split(['.', '-']).map_while(|part| part.parse::<u64>().ok());
         numbers.next().zip(numbers.next()).is_some_and(|release| release >= first)

@@ -22,6 +22,8 @@ impl Applicant {
         let credentials = Credentials {
             identity,
             psks: vec![Psk::from_bytes(token.psk())],
+            pairs: false,
+            findings: Vec::new(),
             cluster: String::new(),
             ciphers: Vec::new(),
             joining: Joining::Applicant(token.network, token.id()),

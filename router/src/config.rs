@@ -21,7 +21,7 @@ pub struct Config {
     pub uid: PeerUid,
     /// The start time of this run, in Unix seconds.
     pub started: u64,
-    /// Keys derived from the accepted passwords, the preferred one first; if empty, any peer may join.
+    /// The keys of the accepted passwords, the preferred one first.
     pub psks: Vec<Psk>,
     /// The cluster's name; peers of another one are refused.
     pub cluster: String,

@@ -203,6 +203,8 @@ pub enum Event {
     Message {
         /// The sender. Without certificates, a relaying peer could have forged this name.
         from: PeerName,
+        /// True if the message has come over the connection with its sender, so that nobody can have forged it.
+        is_direct: bool,
         /// The encoded message.
         body: Vec<u8>,
     },
@@ -224,7 +226,7 @@ pub enum Event {
         /// The new path, and the reason for it.
         change: PathChange,
     },
-    /// [`crate::Router::targets`] has changed: save the targets.
+    /// [`crate::Router::targets`] or [`crate::Router::acquaintances`] has changed: save them.
     TargetsChanged,
     /// [`crate::Router::tunnels`] has changed: publish its keys, and forward by it.
     TunnelsChanged,

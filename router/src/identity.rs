@@ -76,7 +76,7 @@ pub struct Psk(Zeroizing<[u8; 32]>);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PskError {
     /// An empty password would look like protection and be none.
-    #[error("the password is empty; leave it out to let anybody in, or set one")]
+    #[error("the password is empty; leave it out, or set one")]
     Empty,
     /// The password or the cluster name is longer than Argon2 accepts (4 GiB).
     #[error("the password or the cluster name is too long")]
@@ -113,9 +113,11 @@ impl Psk {
         Ok(Self(key))
     }
 
-    /// Returns the well-known placeholder key of a cluster without a password.
-    pub(crate) fn open() -> Self {
-        Self(Zeroizing::new([0; 32]))
+    /// Generates a random key, for which no text exists.
+    pub(crate) fn generate(rng: &mut impl CryptoRng) -> Self {
+        let mut key = Zeroizing::new([0; 32]);
+        rng.fill_bytes(key.as_mut_slice());
+        Self(key)
     }
 
     /// Restores a saved key.
@@ -130,9 +132,13 @@ impl Psk {
 
     /// Returns the identifier of the password that this key was derived from.
     pub fn id(&self) -> PasswordId {
+        PasswordId(format!("{:08x}", u32::from_be_bytes(self.id_bytes())))
+    }
+
+    /// Returns the identifier as it is sent in a handshake.
+    pub(crate) fn id_bytes(&self) -> [u8; 4] {
         let hash = digest(&SHA256, &[ID_SALT, self.bytes().as_slice()].concat());
-        let first = hash.as_ref().first_chunk::<4>().copied().unwrap_or_default();
-        PasswordId(format!("{:08x}", u32::from_be_bytes(first)))
+        hash.as_ref().first_chunk().copied().unwrap_or_default()
     }
 }
 
@@ -198,7 +204,7 @@ mod tests {
         assert_eq!(key("secret", "weft"), key("secret", "weft"));
         assert_ne!(key("secret", "weft"), key("Secret", "weft"));
         assert_ne!(key("secret", "weft"), key("secret", "other"));
-        assert_ne!(&key("secret", "weft"), Psk::open().bytes());
+        assert_ne!(key("secret", "weft"), [0; 32]);
         assert_eq!(Psk::derive("", "weft").unwrap_err(), PskError::Empty);
     }
 

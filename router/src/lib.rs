@@ -22,6 +22,7 @@
 //! | `probes` | whether one path answers and how well, how long its datagrams may be, and which lanes it has |
 //! | `routing` | who is connected with whom, and the routes that follow |
 //! | `fast_datapath` | whether the kernel can forward the frames to a peer |
+//! | `pairing` | which hosts are admitted without a password |
 //! | `applicant` | the connection of a new host that redeems an invitation |
 //! | `reason` | why a connection is not established, and what to do about it |
 //! | `router` | puts all of these together |
@@ -45,6 +46,7 @@ mod identity;
 mod key_rotation;
 mod neighbours;
 pub mod networks;
+pub mod pairing;
 mod paths;
 mod probes;
 mod reason;

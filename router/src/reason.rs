@@ -9,6 +9,8 @@ use thiserror::Error;
 use weft_wire::control::{Refusal, RefusalReason};
 use weft_wire::{Nickname, PeerName};
 
+use crate::Target;
+
 /// The reason for the state of a connection or a target.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Reason {
@@ -54,6 +56,25 @@ pub enum Reason {
     /// The other host has refused the connection.
     #[error("{} (peer says: {})", .0.reason.description(), .0.text)]
     RefusedByPeer(Refusal),
+    /// A target has not named this host.
+    #[error("waiting to be named: on {host}, run `weft connect {us}`, or `weft invite` if a NAT hides this host")]
+    AwaitingName {
+        /// The target.
+        host: Target,
+        /// The address at which the target sees this host.
+        us: Target,
+    },
+    /// A host that we have not named asks to join.
+    #[error("{nickname:?} at {address} is waiting to join: if that host is yours, run `weft connect {address}`")]
+    Waiting {
+        /// The nickname that the host claims.
+        nickname: String,
+        /// The address at which the host could be named.
+        address: Target,
+    },
+    /// This target has led to another host before, and a name admits only one.
+    #[error("{0} is not the host that this name was given for: if the new one is yours, run `weft connect {0}`")]
+    NameUsed(Target),
 
     /// The handshake is running.
     #[error("handshake")]
@@ -154,7 +175,7 @@ pub enum Reason {
 pub struct RemedyContext {
     /// This host's port, if it was dialled because the target names none.
     pub implied_port: Option<u16>,
-    /// True if this host has a password.
+    /// True if this host was given a password.
     pub has_password: bool,
     /// True if this host has a certificate, so that no password is of any use.
     pub has_certificate: bool,
@@ -186,6 +207,7 @@ impl Reason {
         match self {
             Self::RefusedByUs(refusal) | Self::RefusedByPeer(refusal) => Some(refusal.reason),
             Self::Postponed(reason) => Some(*reason),
+            Self::AwaitingName { .. } | Self::Waiting { .. } | Self::NameUsed(_) => Some(RefusalReason::NotNamed),
             Self::Both(first, second) => first.refusal().or(second.refusal()),
             _ => None,
         }

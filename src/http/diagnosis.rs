@@ -64,7 +64,8 @@ async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
     let (survey, _) = run_survey(&daemon, Peer::survey).await?;
     let mut survey = daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?;
     let usage = daemon.examine(Peer::situation, Situation::usage).await?;
-    survey.notes = usage.notes(&survey);
+    let unused = usage.notes(&survey);
+    survey.notes.extend(unused);
     Ok(Json(survey))
 }
 

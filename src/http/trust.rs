@@ -51,7 +51,7 @@ async fn roster(State(daemon): State<Handle>) -> Response {
 }
 
 async fn invite(State(daemon): State<Handle>, Body(request): Body<InviteHosts>) -> Reply<Json<api::Invited>> {
-    daemon.command(|peer, now| peer.found_if_alone(&[secret()?, secret()?], now)).await?;
+    daemon.command(|peer, now| peer.found_if_paired(&[secret()?, secret()?], now)).await?;
     wait_for(&daemon, Goal::Founding).await?;
     Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
 }

@@ -55,7 +55,7 @@ impl LoadedState {
             MachineMatch::Another => {
                 set_aside = Some(store.set_aside()?);
                 if state.trust.is_some() {
-                    // No later launch may take this for a host that never was in a network, and admit anybody.
+                    // No later launch may take this for a host that never was in a network, and start one of its own.
                     Launched::with_password().save(dir)?;
                     bail!("{}", copied_certificate(&state));
                 }
@@ -96,6 +96,11 @@ impl LoadedState {
             Err(error) if !self.is_new => Ok(Some(format!("{:#}", anyhow::Error::from(error)))),
             saved => Ok(saved.map(|()| None)?),
         }
+    }
+
+    /// Returns whether this peer has run before, and then had neither a password nor a certificate.
+    pub(super) fn had_no_password(&self) -> bool {
+        !self.is_new && Launched::last(self.store.path()).is_none_or(|last| !last.password)
     }
 
     /// Converts the state to the form that the peer starts with.

@@ -342,6 +342,7 @@ impl Starter<'_> {
         let start = Start {
             identity: loaded.identity.clone(),
             password: self.psk.clone(),
+            had_no_password: loaded.had_no_password(),
             state: loaded.for_peer()?,
             disk_failure,
             ports: started.ports,

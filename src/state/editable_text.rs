@@ -56,7 +56,8 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
     if leave_out >= LeaveOut::Secrets {
         let password_keys = shown.passwords.values_mut().filter_map(|password| password.key.as_mut());
         let trust_secrets = shown.trust.iter_mut().flat_map(TrustState::secrets_mut);
-        for secret in password_keys.chain([&mut shown.secret]).chain(trust_secrets) {
+        let generated_keys = shown.pairing.iter_mut().flat_map(|pairing| &mut pairing.passwords);
+        for secret in password_keys.chain([&mut shown.secret]).chain(trust_secrets).chain(generated_keys) {
             HIDDEN.clone_into(secret);
         }
         for manifest in shown.invitations.values_mut().filter_map(|invitation| invitation.manifest.as_mut()) {

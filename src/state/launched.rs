@@ -77,7 +77,7 @@ impl Launched {
     }
 
     /// Adds to the record in `dir` that the run has a certificate. The first host is launched without one, and must not
-    /// come back open if it loses its state file.
+    /// start a network of its own if it loses its state file.
     pub(super) fn record_certificate(dir: &Path) -> io::Result<()> {
         match Self::last(dir) {
             Some(last) if !last.password => Self { password: true, ..last }.save(dir),

@@ -80,7 +80,7 @@ fn run_tutorial(bed: &Bed, first: &str, second: &str) {
 fn the_tutorial_works_word_for_word_with_and_without_setting_docker_up() {
     let bed = Bed::up(2);
     bed.ok("node01", &["weft", "launch"]);
-    bed.ok("node02", &["weft", "launch"]);
+    bed.ok("node02", &["weft", "launch", "node01"]);
     bed.ok("node01", &["weft", "connect", "node02"]);
     let env = bed.on("node01", &["weft", "env"]);
     assert!(env.stderr.contains("weft setup docker"), "{env:?}");

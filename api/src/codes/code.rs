@@ -55,6 +55,11 @@ macro_rules! codes {
 }
 
 impl Code {
+    /// Returns whether a warning with this code only informs, so that no check fails for it.
+    pub const fn is_note(self) -> bool {
+        matches!(self, Self::HostWaiting | Self::WasOpen)
+    }
+
     /// Returns the code with this name, or else [`Self::Other`].
     pub fn from_label(label: &str) -> Self {
         Self::all().iter().copied().find(|code| code.label() == label).unwrap_or(Self::Other)
@@ -297,5 +302,11 @@ codes! {
         NameTaken = "name_taken",
         /// A policy, gateway or service applies to no container, which may be intended.
         Unused = "unused",
+        /// Two hosts have no password in common, and one of them has not named the other.
+        NotNamed = "not_named",
+        /// A host that this one has not named asks to join.
+        HostWaiting = "host_waiting",
+        /// The network has closed at an upgrade, and its hosts and objects are listed for a review.
+        WasOpen = "was_open",
     }
 }

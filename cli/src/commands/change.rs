@@ -66,7 +66,8 @@ impl Subject {
             }
             C::Host(HostCommand::List | HostCommand::Paths(_))
             | C::Admin(AdminCommand::Show | AdminCommand::Export { .. }) => return None,
-            C::Host(_)
+            C::Connect(_)
+            | C::Host(_)
             | C::Admin(_)
             | C::Invite(_)
             | C::Network(NetworkCommand::RemoveRange(_) | NetworkCommand::Wait) => Self::Hosts,
@@ -86,7 +87,7 @@ impl Subject {
     fn of_earlier(command: &EarlierCommand) -> Option<Self> {
         use EarlierCommand as E;
         Some(match command {
-            E::Connect(_) | E::Forget(_) | E::Rmpeer(_) | E::Revoke(_) | E::Prime | E::Rmrange(_) => Self::Hosts,
+            E::Forget(_) | E::Rmpeer(_) | E::Revoke(_) | E::Prime | E::Rmrange(_) => Self::Hosts,
             E::Expose(_) | E::Hide(_) | E::DnsAdd(_) | E::DnsRemove(_) => Self::Containers,
             E::Set(_) => Self::Router,
             E::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone()))?,

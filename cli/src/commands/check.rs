@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use serde::Serialize;
-use weft_api::codes::{Code, SurveyWithCodes};
+use weft_api::codes::SurveyWithCodes;
 use weft_api::monitoring::Problem;
 use weft_api::report::ConnectionState;
 use weft_api::survey::Silence;
@@ -34,7 +34,7 @@ pub struct CheckArgs {
     /// Show only what concerns this host
     #[arg(long, value_name = "HOST")]
     pub host: Option<String>,
-    /// Ask no other host: print this host's warnings, except that there is no password
+    /// Ask no other host: print this host's warnings, without the notes
     #[arg(long, conflicts_with_all = ["host", "every"])]
     pub local: bool,
     /// Repeat the check at this interval, such as 30s
@@ -92,7 +92,7 @@ fn has_settled(problem: &Problem, watched_for: Duration) -> bool {
 /// Prints this host's warnings.
 pub(super) async fn local(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status_with_codes().await?;
-    let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code != Code::NoPassword);
+    let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| !diagnosis.exact().is_note());
     let warnings: Vec<String> = warnings.map(|(text, _)| text.to_owned()).collect();
     caller.show(&warnings, |warnings| lines(warnings))?;
     fail_silently_unless(warnings.is_empty())

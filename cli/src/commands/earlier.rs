@@ -10,9 +10,6 @@ use crate::caller::{Caller, CommandResult};
 /// Hidden commands. The help of each names the command that has taken its place.
 #[derive(Debug, Clone, Subcommand)]
 pub enum EarlierCommand {
-    /// The same as `weft host connect`
-    #[command(hide = true)]
-    Connect(host::ConnectArgs),
     /// The same as `weft host forget`
     #[command(hide = true)]
     Forget(host::ForgetArgs),
@@ -117,7 +114,6 @@ pub enum EarlierCommand {
 pub(super) async fn run(caller: &mut Caller, command: EarlierCommand) -> CommandResult {
     use EarlierCommand::*;
     match command {
-        Connect(args) => host::connect(caller, args).await,
         Forget(args) => host::forget(caller, args).await,
         Rmpeer(args) => host::remove(caller, &args).await,
         Revoke(args) => revoke::run(caller, args).await,

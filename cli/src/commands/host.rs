@@ -47,9 +47,6 @@ pub enum HostCommand {
     ///
     /// A cost is a round trip in milliseconds, with a surcharge for loss and for TCP. A route pays 30 more for each hop.
     Paths(PathsArgs),
-    /// Connect to more hosts
-    ///
-    /// Waits up to 3 seconds and prints the outcome. The router keeps trying until they answer, also after a restart.
     #[command(alias = "add")]
     Connect(ConnectArgs),
     /// Undo `connect`; open connections stay up
@@ -64,8 +61,16 @@ pub enum HostCommand {
     Revoke(RevokeArgs),
 }
 
-/// Arguments of `host connect`.
+/// Connect to more hosts
+///
+/// Without a password or an invitation, two hosts join when each has named the other, here or in `weft launch`. A name
+/// admits the first host that answers to it, and another one only after this command is run again.
+///
+/// Waits up to 3 seconds and prints the outcome. The router keeps trying until they answer, also after a restart.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft connect host2   on host1, after `weft launch host1` on host2")]
 pub struct ConnectArgs {
     /// Forget all hosts that were given before
     #[arg(long)]

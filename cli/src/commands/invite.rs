@@ -8,12 +8,10 @@ use clap::Args;
 use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
 use weft_desired::tables::engine_bridges::is_of_docker;
-use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::parse::duration;
 
 use crate::caller::{Caller, CommandResult};
 use crate::output::lines;
-use crate::service;
 
 /// The default lifetime of an invitation (`--ttl`): time enough to set up a host by hand, while a leaked token soon expires.
 const DEFAULT_INVITATION_LIFETIME: &str = "1h";
@@ -24,8 +22,8 @@ const INTERNAL_INTERFACE_PREFIXES: [&str; 9] =
 
 /// Print the line that adds a host to the network
 ///
-/// On a host that is alone and has no password, the first invitation also closes the network: from then on only hosts
-/// with a certificate are admitted, and this one holds the network key.
+/// In a network that was given no password, the first invitation also gives each host a certificate: from then on only
+/// invited hosts are admitted, and this one holds the network key.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
@@ -91,8 +89,6 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
         caller.output.note(
             "the network now admits only invited hosts. This host holds the network key: keep a copy with `weft admin export >FILE`",
         );
-        become_service(caller).await;
-        service::note_manual_start(&mut caller.output);
     }
     note_firewall(caller).await;
     let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
@@ -115,22 +111,6 @@ async fn note_firewall(caller: &mut Caller) {
         caller.output.note(&format!(
             "ufw has no rule for port {port}; unless it admits the new host otherwise, run here: ufw allow {port}/tcp && ufw allow {port}/udp"
         ));
-    }
-}
-
-/// Hands this host's router over to systemd. Hosts that join start at boot, so the host that they dial must do so too.
-async fn become_service(caller: &mut Caller) {
-    let settings = caller.client.settings().await;
-    let state_dir = settings.iter().flat_map(|all| &all.settings).find(|setting| setting.name == "state-dir");
-    if !state_dir.is_some_and(|dir| service::is_available(caller.client.socket(), Path::new(&dir.value))) {
-        return;
-    }
-    match super::restart::hand_over_to_service(caller.client.socket()) {
-        Ok(true) => caller.output.note(&format!("weft is a service of systemd from now on; its settings are in {DEFAULT_CONFIG_PATH}")),
-        Ok(false) => {}
-        Err(error) => caller.output.note(&format!(
-            "weft keeps running outside systemd, and may not start at the next boot: {error:#}. Fix that, then run `systemctl enable --now weft`"
-        )),
     }
 }
 

@@ -71,7 +71,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     }
     let is_service = !settings.foreground && service::is_available(&global.socket, &settings.state_dir);
     let directory = env::current_dir().unwrap_or_default();
-    let configuration = if is_service { Some(Configuration::with(&settings, &directory)?) } else { None };
+    let configuration =
+        if is_service { Some(Configuration::with(&service::given_values(&settings), &directory)?) } else { None };
 
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);
@@ -87,7 +88,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
         Some(configuration) => {
             start_service(&configuration, &mut output)
                 .context("this host has joined, but its service does not start")?;
-            greeting::greet(global);
+            greeting::greet(global, false);
             Ok(output.changed(true)?)
         }
         None if is_running && !settings.foreground && !settings.takeover => {

@@ -81,6 +81,7 @@ pub struct GlobalArgs {
 #[derive(Debug, Clone, Subcommand)]
 #[allow(missing_docs, reason = "a comment here would replace the help text of the command's arguments")]
 pub enum ClientCommand {
+    Connect(host::ConnectArgs),
     Invite(invite::InviteArgs),
     Setup(setup::SetupArgs),
     Status(status::StatusArgs),
@@ -140,6 +141,7 @@ pub enum DebugCommand {
 impl ClientCommand {
     async fn dispatch(self, caller: &mut Caller) -> CommandResult {
         match self {
+            Self::Connect(args) => host::connect(caller, args).await,
             Self::Invite(args) => invite::run(caller, args).await,
             Self::Setup(args) => setup::run(caller, args).await,
             Self::Status(args) => status::run(caller, &args).await,

@@ -18,9 +18,11 @@ use clap::Args;
 use weft_api::Client;
 use weft_api::roster::Change;
 use weft_daemon::process::program::{DETACHED, STANDING_BY};
+use weft_daemon::state::Launched;
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
 use weft_settings::file::DEFAULT_CONFIG_PATH;
+use weft_settings::paths::DEFAULT_STATE_DIR;
 use weft_settings::weave::AFTER_CRASH;
 use weft_settings::{Flags, Layers, Settings, Syntax, table};
 
@@ -65,7 +67,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
         }
         announce_domain(global, &router, Flags::new())?;
         restart_service(&router, &unit)?;
-        greeting::greet(global);
+        greeting::greet(global, Launched::last(Path::new(DEFAULT_STATE_DIR)).is_some_and(|last| last.password));
         return Ok(Output::new(global.json).changed(true)?);
     }
     if !router.shares_our_root() {
@@ -80,6 +82,10 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     announce_domain(global, &router, changes)?;
     let mut settings = router.variables()?;
     settings.retain(|name, _| std::env::var_os(name).is_none());
+    if !router.has_variable(DETACHED) {
+        // Whatever has run the router in the foreground does so again at the next boot.
+        settings.insert("WEFT_NO_SERVICE".to_owned(), "true".into());
+    }
     let mut launch = Command::new("/proc/self/exe");
     launch.arg0("weft").args(global.json.then_some("--json")).args(words).envs(settings);
     // Run in the old router's directory, against which its relative paths are resolved.
@@ -131,20 +137,6 @@ fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) ->
         }
     }
     [words, peers].concat()
-}
-
-/// Makes the service take over from a router that was launched by hand, with that one's flags and variables. Returns
-/// whether there was such a router: one in a container stays there, and one that is a service stays one.
-pub(crate) fn hand_over_to_service(socket: &Path) -> anyhow::Result<bool> {
-    let router = RouterProcess::listening_at(socket)?;
-    if router.unit().is_some() || !router.shares_our_root() {
-        return Ok(false);
-    }
-    let settings = router.settings(Flags::new())?;
-    service::Configuration::with(&settings, &fs::read_link(router.0.join("cwd"))?)?.save()?;
-    service::enable()?;
-    service::control("start", service::UNIT)?;
-    Ok(true)
 }
 
 /// Runs `weft probe`: succeeds if the router at the control socket is in this container, and not in another one that
@@ -209,10 +201,12 @@ impl RouterProcess {
     /// Returns the router's systemd unit, if it runs as a service. The cgroup alone is no proof: a router that was
     /// launched by hand may be in another service's cgroup.
     fn unit(&self) -> Option<String> {
-        self.read_entries("environ").ok()?.iter().find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
-        let cgroups = fs::read_to_string(self.0.join("cgroup")).ok()?;
-        let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
-        names.find(|name| name.ends_with(".service")).map(str::to_owned)
+        if self.has_variable("NOTIFY_SOCKET") { service::unit_of(&self.0) } else { None }
+    }
+
+    fn has_variable(&self, name: &str) -> bool {
+        let prefix = format!("{name}=");
+        self.read_entries("environ").iter().flatten().any(|entry| entry.as_bytes().starts_with(prefix.as_bytes()))
     }
 
     /// Reads the NUL-separated entries of the router's `cmdline` or `environ`.

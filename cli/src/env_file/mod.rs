@@ -10,25 +10,27 @@ mod changes;
 mod sources;
 mod syntax;
 
+use std::env;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
 
 use anyhow::Context;
-use weft_daemon::process::program::{PASSWORD, UNIT, is_service};
+use weft_daemon::process::program::{PASSWORD, is_service};
 use weft_linux::system::files;
 
 use self::changes::EnvChanges;
 pub(crate) use self::sources::{EnvFileRecord, PasswordState};
+use crate::service;
 use crate::variables::{ARGS, KnownVariables, SOURCES};
 
 /// The flag with which a unit names the environment file, right after `launch`. A release that cannot read the file refuses this argument, and so
 /// does not start without its password.
 const ENV_FILE_FLAG: &str = "--env-file=";
-const DEFAULT_ENV_FILE: &str = "/etc/default/weft";
+/// The file that the service reads.
+pub(crate) const DEFAULT_ENV_FILE: &str = "/etc/default/weft";
 
 /// If this is a `weft launch` with a file of variables, replaces this process with one that has them.
 ///
@@ -77,16 +79,16 @@ fn env_file_and_arguments(words: &[OsString]) -> Option<(PathBuf, &[OsString])> 
         return Some((path.into(), others));
     }
     // A unit of an earlier release, or a drop-in with an `ExecStart` of its own, does not name the file.
-    if env::var_os(SOURCES).is_none() && is_weft_service() {
+    if env::var_os(SOURCES).is_none() && is_service() && service::is_in_unit() {
         return Some((DEFAULT_ENV_FILE.into(), arguments));
     }
     None
 }
 
-fn is_weft_service() -> bool {
-    is_service()
-        && fs::read_to_string("/proc/self/cgroup")
-            .is_ok_and(|groups| groups.lines().any(|group| group.rsplit('/').next() == Some(UNIT)))
+/// Returns whether the service's file has anything but comments.
+pub(crate) fn has_entries() -> anyhow::Result<bool> {
+    let bytes = read(Path::new(DEFAULT_ENV_FILE)).with_context(|| format!("cannot read {DEFAULT_ENV_FILE}"))?;
+    Ok(!syntax::entries(&syntax::text(&bytes), PASSWORD).is_empty())
 }
 
 /// Reads the environment file. A missing file is treated as empty, but a dangling symlink is an error: settings are lost.

@@ -49,9 +49,9 @@ pub(super) enum Risk {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PasswordState {
     /// True if the router would have neither a password nor a certificate.
-    pub(crate) is_open: bool,
+    pub(crate) is_missing: bool,
     /// True if this host's previous router had neither a password nor a certificate.
-    pub(crate) was_open: bool,
+    pub(crate) was_missing: bool,
     /// True if the password comes from `WEFT_PASSWORD`, and the last router cannot have had it from the same line.
     pub(crate) is_password_new: bool,
 }
@@ -87,9 +87,11 @@ impl EnvFileRecord {
         for warning in &self.warnings {
             let message = self.format_warning(warning);
             match warning.risk {
-                Risk::PasswordMisnamed | Risk::PasswordMissing if host.is_open => {
-                    if warning.risk == Risk::PasswordMisnamed || !host.was_open {
-                        bail!("{message} (the router does not start without a password, since anybody could join)");
+                Risk::PasswordMisnamed | Risk::PasswordMissing if host.is_missing => {
+                    if warning.risk == Risk::PasswordMisnamed || !host.was_missing {
+                        bail!(
+                            "{message} (the router does not start without a password, since the other hosts would refuse it)"
+                        );
                     }
                 }
                 Risk::PasswordAltered if host.is_password_new => bail!(message),

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The headings of the help, each with the commands that are listed under it.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    ("Get started", &["launch", "invite", "join", "status", "restart", "stop", "uninstall"]),
+    ("Get started", &["launch", "connect", "invite", "join", "status", "restart", "stop", "uninstall"]),
     ("Containers", &["ps", "setup", "attach", "detach", "env"]),
     (
         "Manage",

@@ -20,10 +20,6 @@ use weft_wire::{NetworkKey, PeerName};
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
 
-/// The warning for a router with neither a password nor a certificate. The router's own text for it cannot change,
-/// since released programs recognize it.
-pub(crate) const OPEN_NETWORK: &str = "no password: traffic is encrypted, but anybody who reaches the port can join. On a host that is alone, `weft invite` closes the network; otherwise give all hosts a password from `weft password new`.";
-
 /// Formats the output of `weft status` for a pipe: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
     let mut text = Lines::default();

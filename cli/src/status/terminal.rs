@@ -3,10 +3,9 @@
 use weft_api::Report;
 use weft_api::codes::WithCodes;
 use weft_api::monitoring::Problem;
-use weft_api::report::OPEN_WARNING;
 use weft_peer::utc;
 
-use super::{OPEN_NETWORK, container_count};
+use super::container_count;
 use crate::output::{Paint, count, joined, lines};
 
 /// Formats the status around `hosts`, a table with one line for each host.
@@ -18,9 +17,9 @@ pub(crate) fn overview(report: &WithCodes<Report>, hosts: &str, paint: Paint) ->
         let heading = paint.bad(&format!("{}:", count(problems.len(), "problem")));
         format!("{heading}\n{}", lines(problems.iter().map(|problem| format!("  * {problem}"))))
     };
-    let is_open = report.warnings.iter().any(|warning| warning == OPEN_WARNING);
-    let note = if is_open { format!("Note: {OPEN_NETWORK}\n") } else { String::new() };
-    format!("{verdict}{note}\n{hosts}\n{}", counts(report))
+    let notes = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.exact().is_note());
+    let notes = lines(notes.map(|(text, _)| format!("Note: {text}")));
+    format!("{verdict}{notes}\n{hosts}\n{}", counts(report))
 }
 
 /// Formats the time at which a problem began, to follow its hosts.
@@ -34,7 +33,7 @@ fn problems(report: &WithCodes<Report>) -> Vec<String> {
             all.iter().map(|found| format!("{}{}: {}", found.hosts.join(", "), since(found), found.problem)).collect()
         }
         // The router is of an earlier release.
-        None => report.warnings.iter().filter(|warning| *warning != OPEN_WARNING).cloned().collect(),
+        None => report.warnings.clone(),
     }
 }
 
@@ -58,6 +57,8 @@ fn counts(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
+    use weft_api::codes::{Code, Codes};
+
     use super::*;
     use crate::testing::{assert_snapshot, busy, fresh};
 
@@ -67,9 +68,12 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_of_an_open_network_advises_an_invitation() {
-        let report = Report { warnings: vec![OPEN_WARNING.to_owned()], ..fresh() };
-        assert!(overview(&report.into(), "", Paint::Plain).contains("`weft invite` closes the network"));
+    fn a_waiting_host_is_a_note_and_no_problem() {
+        let mut codes = Codes::default();
+        codes.warnings = vec![Code::HostWaiting.into()];
+        let mut report = WithCodes::new(Report { warnings: vec!["h2 is waiting".to_owned()], ..fresh() }, codes);
+        report.problems = Some(Vec::new());
+        assert!(overview(&report, "", Paint::Plain).starts_with("This host sees no problems.\nNote: h2 is waiting\n"));
     }
 
     #[test]

@@ -1,12 +1,12 @@
-//! The methods by which a network admits hosts. `passwords` and `trust` each implement one.
+//! The methods by which a network admits hosts. `pairing`, `passwords` and `trust` each implement one.
 
 use crate::state::TrustState;
 
 /// The credential that a host needs to join the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// No credential: whoever reaches a host can join.
-    Open,
+    /// A host of the network has named the new one, which has named it in turn.
+    Pairing,
     /// One of the network's passwords, which any host may change.
     Password,
     /// A certificate. Until a conversion has ended, the last passwords admit hosts too, but no longer change.
@@ -19,7 +19,7 @@ impl Admission {
         match trust {
             Some(_) => Self::Certificates,
             None if has_password => Self::Password,
-            None => Self::Open,
+            None => Self::Pairing,
         }
     }
 }

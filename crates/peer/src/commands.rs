@@ -28,7 +28,7 @@ use crate::trust::ConversionContext;
 use crate::warning::{MAX_NAMED, Warning};
 use crate::{
     Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Rule,
-    Ticket, convert, passwords, trust,
+    Ticket, convert, passwords,
 };
 
 /// Commands for objects. A change spreads to the other hosts once it is on this host's disk.
@@ -179,15 +179,15 @@ impl Peer {
         self.trust.is_enforced()
     }
 
-    /// Creates a network with certificates, which invitations require, if no other host is or was known and anybody may
-    /// join. The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for completion.
-    pub fn found_if_alone(&mut self, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
+    /// Creates a network with certificates, which invitations require, unless the hosts were given a password.
+    /// The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for completion.
+    pub fn found_if_paired(&mut self, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
         if self.cluster.is_node() && self.objects.trust.is_none() {
             return Err(Failure::taken("this host is a node of Kubernetes, whose network has no invitations").hint(
                 "another host joins by the password in the Secret `weft`: `weft launch --password-file FILE HOST`",
             ));
         }
-        if trust::is_alone_and_open(self.admission(), &self.mesh) {
+        if self.admission() == Admission::Pairing {
             return self.convert(false, secrets, now);
         }
         Ok(self.reply(Save::No, Enforce::No).with(()))
@@ -197,7 +197,7 @@ impl Peer {
     /// if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
     pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
         let from = ConversionContext {
-            admission: self.admission(),
+            pairing: self.pairing.as_ref(),
             passwords: &self.passwords,
             is_node: self.cluster.is_node(),
         };
@@ -382,6 +382,9 @@ impl Peer {
             );
         }
         self.upkeep.fleet.remove(host, &mut self.mesh);
+        if !self.mesh.reachable().contains(&host) {
+            self.mesh.router.forget_former_host(host);
+        }
     }
 }
 
@@ -429,9 +432,11 @@ impl Peer {
         Ok(self.reply(Save::Reservation, Enforce::No).with(()))
     }
 
-    /// Dials these targets from now on.
+    /// Dials these targets from now on. On a host that pairs, each admits the host that answers next.
     pub fn connect(&mut self, request: &api::Connect, now: Now) -> Outcome<()> {
-        self.mesh.router.connect(&parse_targets(&request.targets)?, request.replace, now.instant);
+        let targets = parse_targets(&request.targets)?;
+        self.mesh.router.renew_names(&targets);
+        self.mesh.router.connect(&targets, request.replace, now.instant);
         Ok(self.reply_when_saved(()))
     }
 

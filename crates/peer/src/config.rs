@@ -51,7 +51,7 @@ pub struct Config {
 pub struct MeshConfig {
     /// The cluster's name, which is part of every key made from a password.
     pub cluster: String,
-    /// True if hosts need a password or a certificate to join.
+    /// True if this host was given a password, or has a certificate.
     pub password: bool,
     /// The TCP and UDP port.
     pub port: u16,
@@ -138,6 +138,8 @@ pub enum Rule {
     Barrier,
     /// The removal of an object is saved like the object.
     Tombstones,
+    /// A name admits no second host after a restart either.
+    UsedNames,
     /// A revocation ends connections before it publishes the new password.
     DisconnectFirst,
     /// A host leaves a gateway to a candidate of lower rank.
@@ -288,7 +290,7 @@ impl Config {
             capabilities: Some(Capability::ALL.into()),
             started,
             node: None,
-            subject: self.mesh.password.then(|| Box::new(subject)),
+            subject: Some(Box::new(subject)),
             ranges,
         }
     }

@@ -80,6 +80,7 @@ fn diagnosis(reason: &Reason) -> Diagnosis {
         Reason::OtherPeer(_) => Code::OtherPeer,
         Reason::Postponed(refusal) => refusal_code(*refusal),
         Reason::RefusedByUs(refusal) | Reason::RefusedByPeer(refusal) => refusal_code(refusal.reason),
+        Reason::AwaitingName { .. } | Reason::Waiting { .. } | Reason::NameUsed(_) => Code::NotNamed,
         Reason::Handshake | Reason::Contest | Reason::Standby => Code::Handshake,
         Reason::AwaitingKey => Code::AwaitingKey,
         Reason::AwaitingHeartbeat(_) => Code::AwaitingHeartbeat,
@@ -131,6 +132,7 @@ fn refusal_code(reason: RefusalReason) -> Code {
         RefusalReason::Unneeded => Code::Unneeded,
         RefusalReason::Certificate => Code::Certificate,
         RefusalReason::Invitation => Code::Invitation,
+        RefusalReason::NotNamed => Code::NotNamed,
     }
 }
 

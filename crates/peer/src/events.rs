@@ -20,7 +20,7 @@ use weft_wire::{NetworkKey, Nickname, PeerName};
 use crate::admission::Admission;
 use crate::discovery::Discovery;
 use crate::host_message::{
-    self, DECIDED, PAGE, PASSWORD_SUMMARY, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION, WATCH,
+    self, DECIDED, PAGE, PASSWORD_SUMMARY, PASSWORDS, QUESTION, REMOVED, REUSE_CONFIRMED, REVOCATION, WATCH,
 };
 use crate::journal::EventKind;
 use crate::mesh::{Event, Key, MeshError};
@@ -161,6 +161,9 @@ impl Peer {
     fn maintain(&mut self, now: Now) {
         self.endpoints(now).maintain();
         self.derived.quarantines.expire(now.instant);
+        if let Some(pairing) = &mut self.pairing {
+            pairing.maintain(&mut self.mesh, now.instant);
+        }
         self.trust.drop_void_objects(&mut self.objects, &self.mesh, now.instant);
         if self.outbox.disk.failure().is_none() {
             self.registrar.maintain(&self.trust, &mut self.objects, &mut self.mesh, &self.config, now);
@@ -341,6 +344,7 @@ impl Peer {
                 self.objects.forget(peer);
                 self.passwords.forget(peer);
                 self.trust.set_peer(peer, None, now.instant);
+                self.trust.forget_grant(peer);
                 self.containers.forget(peer);
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
@@ -388,7 +392,7 @@ impl Peer {
                 self.datapaths.networks.add_remote(peer, key.clone());
                 self.place_network(&key);
             }
-            Entry::Grant(grant) => self.trust.handle_grant(*grant, self.config.verify),
+            Entry::Grant(grant) => self.trust.handle_grant(peer, *grant, self.config.verify),
             Entry::Trust(entry) => {
                 if entry.is_leaving {
                     self.registrar.expect_departure(peer, &self.trust, now.instant);
@@ -467,6 +471,9 @@ impl Peer {
                 if self.admission() == Admission::Password {
                     self.membership(now).handle_new_neighbour(peer, &hello.version);
                 }
+                if let Some(pairing) = &self.pairing {
+                    pairing.send(&[peer], &mut self.mesh, now.instant);
+                }
                 if !self.config.is_rule_enabled(Rule::Barrier) {
                     self.mesh.router.set_synced(peer, now.instant);
                 }
@@ -503,10 +510,13 @@ impl Peer {
             RouterEvent::Refused { remote, reason: RefusalReason::Certificate, text, by_peer: false } => {
                 info!(%remote, "refused: {text}");
             }
+            RouterEvent::Refused { remote, reason: RefusalReason::NotNamed, by_peer, .. } => {
+                info!(%remote, by_peer, "refused: the two hosts have not named each other");
+            }
             RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
-            RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
+            RouterEvent::Message { from, is_direct, body } => self.on_host_message(from, is_direct, &body, now),
             RouterEvent::Application(application) => self.trust.handle_application(
                 &application,
                 &mut self.objects,
@@ -536,7 +546,7 @@ impl Peer {
         }
     }
 
-    fn on_host_message(&mut self, from: PeerName, body: &[u8], now: Now) {
+    fn on_host_message(&mut self, from: PeerName, is_direct: bool, body: &[u8], now: Now) {
         let Some((kind, number, text)) = host_message::parse(body) else {
             debug!(peer = %from, "malformed host message");
             return;
@@ -560,6 +570,10 @@ impl Peer {
             REUSE_CONFIRMED => match serde_json::from_slice(text) {
                 Ok(addr) => self.derived.quarantines.handle_confirmation(from, addr, number),
                 Err(error) => debug!(peer = %from, %error, "malformed confirmation of an address"),
+            },
+            PASSWORDS => match &mut self.pairing {
+                Some(pairing) if is_direct => pairing.handle_message(from, text, &mut self.mesh, now.instant),
+                Some(_) | None => {}
             },
             REVOCATION | PASSWORD_SUMMARY if self.admission() != Admission::Password => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),

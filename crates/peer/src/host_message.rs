@@ -8,6 +8,7 @@
 //!  '?' (1) | 17: a reused address is confirmed (1) | number of the request (8) | the address, as JSON
 //!  '?' (1) | 18: an admin has applied objects (1) | 0 (8) | their kinds and names, as JSON
 //!  '?' (1) | 19: a question for discovery, 20: its answer (1) | 0 (8) | a cursor; a page of changes; as JSON
+//!  '?' (1) | 21: generated passwords (1) | 0 (8) | their keys, as JSON
 //! ```
 
 /// The first byte of every host message. Allocator messages begin with their version, which is much lower.
@@ -22,6 +23,7 @@ pub(crate) const REUSE_CONFIRMED: u8 = 17;
 pub(crate) const DECIDED: u8 = 18;
 pub(crate) const WATCH: u8 = 19;
 pub(crate) const PAGE: u8 = 20;
+pub(crate) const PASSWORDS: u8 = 21;
 
 pub(crate) fn header(kind: u8, number: u64) -> Vec<u8> {
     [&[HOST_MESSAGE, kind], number.to_be_bytes().as_slice()].concat()

@@ -42,6 +42,7 @@ mod mesh;
 mod networks;
 mod objects;
 mod outbox;
+mod pairing;
 mod passwords;
 mod problems;
 mod project_faults;
@@ -67,6 +68,7 @@ use weft_api::monitoring::Load;
 use weft_desired::Desired;
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
+use weft_router::pairing::Acquaintances;
 use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
@@ -118,6 +120,7 @@ use self::networks::Networks;
 use self::objects::Objects;
 use self::objects::addresses::Reservations;
 use self::outbox::{Disk, Outbox};
+use self::pairing::Pairing;
 use self::passwords::Passwords;
 use self::remembered_warnings::RememberedWarnings;
 use self::state::{KnownHosts, State};
@@ -138,6 +141,8 @@ pub struct Start {
     pub identity: Identity,
     /// The key derived from the password that the peer was launched with.
     pub password: Option<Psk>,
+    /// True if the last run had neither a password nor a certificate.
+    pub had_no_password: bool,
     /// The state that the last run saved.
     pub state: State,
     /// The error of writing the state at the start, if that failed.
@@ -185,6 +190,8 @@ pub struct Peer {
     services: Services,
     datapaths: Datapaths,
     cluster: Cluster,
+    /// The generated passwords; `None` on a host that is given one, or once certificates are enforced.
+    pairing: Option<Pairing>,
     passwords: Passwords,
     trust: Trust,
     registrar: Registrar,
@@ -267,8 +274,13 @@ impl Peer {
         let sections = &state.sections;
         let at = now.instant;
         let passwords = Passwords::new(state, password.as_ref());
-        let psks = sections.trust.as_ref().map_or_else(|| passwords.keys(), trust::psks);
-        let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
+        let pairing = Pairing::new(state, password.is_some(), at);
+        let psks = match (&sections.trust, &pairing) {
+            (Some(trust), _) => trust::psks(trust),
+            (None, Some(pairing)) => pairing.keys(),
+            (None, None) => passwords.keys(),
+        };
+        let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, pairing.is_some(), now)?;
         passwords.publish(&mut mesh, at);
         let mut warnings = RememberedWarnings::default();
         if let Some(objection) = passwords.warning_if_removed(password.as_ref()) {
@@ -285,6 +297,7 @@ impl Peer {
             services: Services::default(),
             datapaths: Datapaths::default(),
             cluster: Cluster::new(sections),
+            pairing,
             passwords,
             trust: Trust::new(&start.identity, config.name),
             registrar: Registrar::default(),
@@ -337,6 +350,12 @@ impl Peer {
         }
         if let Some(handover) = handover {
             peer.resume(handover, now);
+        }
+        if let Some(pairing) = &mut peer.pairing
+            && start.had_no_password
+            && start.state.sections.pairing.is_none()
+        {
+            pairing.close(&start.state, &mut peer.mesh);
         }
         peer.derive(now);
         peer.handle_mesh_events(now);
@@ -464,6 +483,7 @@ impl Peer {
             datapaths: &self.datapaths,
             discovery: &self.discovery,
             cluster: &self.cluster,
+            pairing: self.pairing.as_ref(),
             passwords: &self.passwords,
             trust: &self.trust,
             upkeep: &self.upkeep,
@@ -551,6 +571,7 @@ fn start_mesh(
     start: &Start,
     handover: Option<&mut Handover>,
     psks: Vec<Psk>,
+    pairs: bool,
     now: Now,
 ) -> Result<Mesh, StartError> {
     let state = &start.state;
@@ -575,6 +596,12 @@ fn start_mesh(
         } else {
             handover.is_up_to_date = false;
         }
+    }
+    if pairs {
+        router.start_pairing(match &state.sections.pairing {
+            Some(saved) if config.is_rule_enabled(Rule::UsedNames) => saved.hosts.clone(),
+            Some(_) | None => Acquaintances::default(),
+        });
     }
     router.connect(&targets, true, now.instant);
 

@@ -8,7 +8,7 @@ use weft_api::codes::{Code, Diagnosis, SurveyWithCodes, WithCodes};
 use weft_api::monitoring::{Event, Problem, SubjectKind};
 
 use crate::journal::{EventKind, has_lasted};
-use crate::problems::{find_problems, id, id_of_silence, settling_time};
+use crate::problems::{find_problems, id, id_of_silence, notes, settling_time};
 use crate::{Now, Peer, SavedJournal, Usage};
 
 /// The codes of problems that no part of the peer has a warning for.
@@ -70,6 +70,7 @@ impl Peer {
             self.upkeep.surveyed_onsets.insert(problem.id.clone(), since);
         }
         survey.problems = Some(problems);
+        survey.notes.extend(notes(&survey.hosts));
         survey
     }
 

@@ -16,6 +16,7 @@ use serde_json::Value;
 use weft_api::project::DockerBridge;
 use weft_dns::NameTable;
 use weft_ipam::{SavedPool, Subnet};
+use weft_router::pairing::Acquaintances;
 use weft_router::{NetworkSettings, Psk};
 use weft_trust::{AdminSignature, Certificate, Fingerprint, PublicKey, Role, SigningKey, Succession};
 use weft_wire::NetworkKey;
@@ -168,6 +169,16 @@ impl TrustState {
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.psks.iter_mut().chain(&mut self.network_key)
     }
+}
+
+/// The generated passwords of a host that was given none, and the hosts that it admits without one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PairingState {
+    /// The keys of the passwords, hex.
+    pub passwords: Vec<String>,
+    /// The hosts that need no password.
+    pub hosts: Acquaintances,
 }
 
 /// A password of the network, in the form of the state file.

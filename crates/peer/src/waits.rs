@@ -34,7 +34,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 const SERVICE_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first pause between two surveys of one wait.
 const SURVEY_PAUSE: Duration = Duration::from_millis(100);
-/// The time that a lone host may take to create its network with certificates, which needs a few writes.
+/// The time that a network may take to get its certificates, which needs a few writes on each host.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time that a host that is being reset waits for an admin to revoke its certificate.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -52,7 +52,7 @@ pub enum Goal {
     Service(String),
     /// All hosts treat these local backends as this host does. The findings are the nicknames of those that do not.
     Drain(Vec<IpAddr>),
-    /// The conversion to certificates has finished, if this host has started it and has no other host to wait for.
+    /// The conversion to certificates has finished, if this host has started it.
     Founding,
     /// Another host knows that this one is being reset.
     Departure,
@@ -195,7 +195,7 @@ impl Goal {
             Self::Drain(addresses) if status.services_of(&addresses).is_empty() => Vec::new(),
             Self::Drain(addresses) => vec![Phase::Drain(addresses)],
             Self::Founding => match &status.objects.trust {
-                Some(state) if state.network_key.is_some() && state.converting == Some(Vec::new()) => {
+                Some(state) if state.network_key.is_some() && state.converting.is_some() => {
                     vec![Phase::Certificates]
                 }
                 Some(_) | None => Vec::new(),

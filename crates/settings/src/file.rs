@@ -118,7 +118,7 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
     let mut added = Vec::new();
     for value in values {
         let definition = value.definition;
-        let mut items = value.public_items();
+        let mut items = value.texts();
         if definition.syntax == Syntax::Path {
             items = items.iter().map(|path| directory.join(path).to_string_lossy().into_owned()).collect();
         }
@@ -127,7 +127,7 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
             [item] => Value::from(item.as_str()),
             _ => Value::from(items),
         };
-        let line = format!("{} = {written}", definition.name);
+        let line = format!("{} = {written}{SAVED_MARK}", definition.name);
         match file.settings.get(definition.name) {
             Some(old) => {
                 lines.retain(|number, _| !old.lines.contains(number));
@@ -140,6 +140,14 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
     ConfigFile::parse(&file.path, &text)?;
     Ok(text)
 }
+
+/// Returns the text of a configuration file without the lines that [`with_values`] has written.
+pub fn without_saved_values(text: &str) -> String {
+    text.lines().filter(|line| !line.ends_with(SAVED_MARK)).map(|line| format!("{line}\n")).collect()
+}
+
+/// The end of each line that [`with_values`] writes.
+const SAVED_MARK: &str = "  # until `weft reset`";
 
 /// Returns the number of the line that has this byte of the text.
 fn line_at(text: &str, offset: usize) -> usize {
@@ -187,12 +195,23 @@ mod tests {
         let before = "# ours\ndns_ttl = 1\nmtu = 1300";
         let after = with_values(before, &values.each_ref(), Path::new("/root")).unwrap();
         assert_eq!(
-            after,
+            after.replace(SAVED_MARK, ""),
             "# ours\ndns-ttl = \"5\"\nmtu = 1300\npeers = [\"a\",\"b\"]\nresolv-conf = \"/root/dns.conf\"\n"
         );
+        assert_eq!(without_saved_values(&after), "# ours\nmtu = 1300\n");
         assert_eq!(with_values(&after, &values.each_ref(), Path::new("/root")).unwrap(), after);
         let after = with_values("peers = [\n\"c\",\n]\nmtu = 1300", &[&values[1]], Path::new("/")).unwrap();
-        assert_eq!(after, "peers = [\"a\",\"b\"]\nmtu = 1300\n");
+        assert_eq!(after.replace(SAVED_MARK, ""), "peers = [\"a\",\"b\"]\nmtu = 1300\n");
+    }
+
+    #[test]
+    fn a_saved_password_is_read_back_as_it_was() {
+        for password in ["plain", r#""quoted" \ # and 'more'"#, "größer\ttab", "ends  # until `weft reset`"] {
+            let saved = value("password", password);
+            let text = with_values("", &[&saved], Path::new("/")).unwrap();
+            let file = ConfigFile::parse(Path::new("weft.toml"), &text).unwrap();
+            assert_eq!(file.get("password").unwrap().0, [password]);
+        }
     }
 
     #[test]

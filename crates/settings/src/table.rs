@@ -68,6 +68,9 @@ const GENERAL: &[Definition] = &[
         .variable("WEFT_STANDING_BY")
         .hidden()
         .help("Set by a router that was replaced, for itself"),
+    Definition::switch("no-service")
+        .variable("WEFT_NO_SERVICE")
+        .help("Do not become a service of systemd, because something else runs `weft launch` at boot"),
     Definition::switch("resume").variable("WEFT_RESUME").help("Also connect to the hosts of the last run; the default"),
     Definition::switch("no-resume")
         .variable("WEFT_NO_RESUME")
@@ -100,7 +103,7 @@ const IDENTITY: &[Definition] = &[
         .variable("WEFT_PASSWORD")
         .help("The network's password, the same on all hosts; `weft password new` generates one")
         .details(
-            "Without one, traffic is encrypted but anybody may join. On the command line it shows in the shell's \
+            "Without one, hosts join by naming each other or by invitation. On the command line it shows in the shell's \
              history and, until the router is up, in `ps`: use WEFT_PASSWORD or --password-file.",
         ),
     Definition::value("password-file", "FILE", Syntax::Path)

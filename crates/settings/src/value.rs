@@ -120,6 +120,10 @@ impl Value {
         if self.definition.syntax == Syntax::Secret {
             return Vec::new();
         }
+        self.texts()
+    }
+
+    pub(crate) fn texts(&self) -> Vec<String> {
         self.items.iter().map(|item| item.to_string_lossy().into_owned()).collect()
     }
 

@@ -34,6 +34,9 @@ pub const MAX_CONTROL: usize = 1 << 20;
 pub const PREAMBLE_LEN: usize = 16;
 
 const MAGIC: [u8; 4] = *b"weft";
+/// The flags of a preamble. A reader ignores those that it does not know.
+const IS_APPLICANT: u8 = 1;
+const PAIRS: u8 = 2;
 /// The longest refusal text or version string, in bytes.
 const MAX_TEXT: usize = 512;
 /// The most address pools in a [`Hello`].
@@ -50,8 +53,10 @@ pub struct Preamble {
     pub oldest: u8,
     /// The newest protocol version that the sender supports.
     pub newest: u8,
-    /// True if the sender was given a password.
+    /// True if the sender was given a password, or has a certificate.
     pub password: bool,
+    /// True if the sender's passwords are generated, and it admits the hosts that it has named without one.
+    pub pairs: bool,
     /// True if the sender is a new host that wants to redeem an invitation, and nothing else.
     pub is_applicant: bool,
     /// The first 8 bytes of a hash of the cluster's name. An applicant instead sends 4 bytes that identify the network
@@ -64,7 +69,8 @@ impl Preamble {
     pub fn emit(self) -> Vec<u8> {
         let mut writer = Writer::new();
         writer.raw(&MAGIC).u8(self.oldest).u8(self.newest);
-        writer.bool(self.password).bool(self.is_applicant).raw(&self.cluster);
+        let flags = if self.is_applicant { IS_APPLICANT } else { 0 } | if self.pairs { PAIRS } else { 0 };
+        writer.bool(self.password).u8(flags).raw(&self.cluster);
         writer.into_bytes()
     }
 
@@ -82,9 +88,16 @@ impl Preamble {
         let oldest = reader.u8("oldest protocol")?;
         let newest = reader.u8("newest protocol")?;
         let password = reader.bool("password flag")?;
-        let is_applicant = reader.u8("flags")? & 1 == 1;
+        let flags = reader.u8("flags")?;
         let cluster = reader.array("cluster tag")?;
-        Ok(Self { oldest, newest, password, is_applicant, cluster })
+        Ok(Self {
+            oldest,
+            newest,
+            password,
+            pairs: flags & PAIRS != 0,
+            is_applicant: flags & IS_APPLICANT != 0,
+            cluster,
+        })
     }
 }
 
@@ -127,6 +140,9 @@ crate::labelled! {
         Certificate = "certificate",
         /// An invitation cannot be redeemed.
         Invitation = "invitation",
+        /// The two sides have no password in common, and the sender has not named the other. The accepting side's text
+        /// is the address at which it could name the other.
+        NotNamed = "not_named",
     }
 }
 
@@ -150,6 +166,7 @@ impl RefusalReason {
             Self::Unneeded => "not needed any more",
             Self::Certificate => "no valid certificate",
             Self::Invitation => "invitation refused",
+            Self::NotNamed => "not named",
         }
     }
 
@@ -621,7 +638,7 @@ mod tests {
     proptest! {
         #[test]
         fn preamble_is_read_back(oldest: u8, newest: u8, password: bool, cluster: [u8; 8]) {
-            let preamble = Preamble { oldest, newest, password, is_applicant: !password, cluster };
+            let preamble = Preamble { oldest, newest, password, pairs: oldest < newest, is_applicant: !password, cluster };
             let bytes: [u8; PREAMBLE_LEN] = preamble.emit().try_into().unwrap();
             prop_assert_eq!(Preamble::parse(&bytes), Ok(preamble));
         }

@@ -26,7 +26,7 @@ use thiserror::Error;
 use weft_trust::InvitationId;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
-use weft_wire::control::{Control, Exchange, MAX_CONTROL, PREAMBLE_LEN, Preamble, Refusal, RefusalReason};
+use weft_wire::control::{Control, Exchange, MAX_CONTROL, PREAMBLE_LEN, Refusal, RefusalReason};
 use weft_wire::data_stream::Ticket;
 use weft_wire::handover::Bytes;
 use zeroize::Zeroizing;
@@ -35,7 +35,8 @@ use cipher_state::CipherState;
 use crypto::TAG_LEN;
 use exchange::{KeyExchange, Reaction};
 use framing::{Chunk, ChunkError, Inbox, MAX_CHUNK};
-pub(crate) use handshake::{Credentials, Joining, PreambleError, Side};
+pub(crate) use handshake::{Credentials, Joining, PreambleError, Proof, Shown, Side};
+use handshake::{PSK_POSITION, Terms};
 
 /// The ID of one control connection or data stream, from the dial or the accept to its end; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -71,12 +72,7 @@ enum Stage {
         /// The number of passwords that the other side has refused.
         attempt: usize,
     },
-    Handshake {
-        noise: Box<HandshakeState>,
-        /// The number of handshake messages that were read.
-        messages_read: u8,
-        inputs: HandshakeInputs,
-    },
+    Handshake(Box<Handshake>),
     Sealed {
         sending: CipherState,
         receiving: CipherState,
@@ -88,27 +84,51 @@ enum Stage {
     Broken,
 }
 
-/// The inputs of a handshake, from which it can be replayed byte for byte with another password.
-struct HandshakeInputs {
+/// A handshake in progress, with the inputs from which it can be replayed byte for byte with another password.
+struct Handshake {
+    noise: HandshakeState,
     credentials: Arc<Credentials>,
     seed: Zeroizing<[u8; 32]>,
-    preamble: [u8; PREAMBLE_LEN],
-    /// The first handshake message from the other side.
-    message: Vec<u8>,
+    terms: Terms,
+    /// The number of passwords that the other side has refused.
+    attempt: usize,
+    /// The first message, once the accepting side has read it.
+    first: Option<Vec<u8>>,
 }
 
-impl HandshakeInputs {
-    /// Retries the password-dependent message with each of our other passwords; also returns its payload.
-    fn with_another_password(&self, message: &[u8]) -> Option<(HandshakeState, Vec<u8>)> {
-        (1..self.credentials.psks.len()).find_map(|attempt| {
-            let seed = self.seed.clone();
-            let mut noise = self.credentials.handshake(Side::Responder, &self.preamble, seed, attempt).ok()?.ok()?;
-            let mut payload = [0; MAX_CLEAR_CHUNK];
-            noise.read_message(&self.message, &mut payload).ok()?;
-            noise.write_message(&self.credentials.ciphers, &mut payload).ok()?;
-            let len = noise.read_message(message, &mut payload).ok()?;
-            Some((noise, payload.get(..len)?.to_vec()))
-        })
+impl Handshake {
+    /// Reads the first message, and writes the second.
+    fn read_first(&mut self, message: &[u8], output: &mut Vec<u8>) -> Result<(), ChannelError> {
+        read_handshake(&mut self.noise, message)?;
+        write_handshake(&mut self.noise, &self.credentials.second_payload(&self.terms), output)?;
+        self.first = Some(message.to_vec());
+        Ok(())
+    }
+
+    /// Reads the second message, and writes the third.
+    fn read_second(&mut self, message: &[u8], output: &mut Vec<u8>) -> Result<Shown, ChannelError> {
+        let payload = read_handshake(&mut self.noise, message)?;
+        let (psk, shown) = self.terms.choose(&payload, self.attempt).ok_or(ChannelError::WrongPassword)?;
+        self.noise.set_psk(PSK_POSITION, psk.bytes()).map_err(ChannelError::Handshake)?;
+        write_handshake(&mut self.noise, &self.credentials.ciphers, output)?;
+        Ok(shown)
+    }
+
+    /// Reads the third message with each key in turn.
+    fn read_third(&mut self, first: &[u8], message: &[u8]) -> Result<Shown, ChannelError> {
+        for (index, (psk, proof)) in self.terms.keys.clone().into_iter().enumerate() {
+            if index > 0 {
+                let noise = self.credentials.build(Side::Responder, &self.terms, self.seed.clone());
+                self.noise = noise.map_err(ChannelError::Handshake)?;
+                self.read_first(first, &mut Vec::new())?;
+            }
+            self.noise.set_psk(PSK_POSITION, psk.bytes()).map_err(ChannelError::Handshake)?;
+            match read_handshake(&mut self.noise, message) {
+                Err(ChannelError::Handshake(snow::Error::Decrypt)) => {}
+                ciphers => return Ok(Shown { ciphers: ciphers?, proof, findings: Vec::new() }),
+            }
+        }
+        Err(ChannelError::WrongPassword)
     }
 }
 
@@ -132,8 +152,7 @@ pub(crate) enum Step {
     Secured {
         /// The other side's static key.
         key: [u8; 32],
-        /// The other side's ciphers and capabilities, one byte each; empty for a release that lists none.
-        ciphers: Vec<u8>,
+        shown: Shown,
     },
     /// A decrypted control message.
     Message(Control),
@@ -223,7 +242,7 @@ impl Channel {
         }
         loop {
             let limit = match &self.stage {
-                Stage::Preamble { .. } | Stage::Handshake { .. } | Stage::Broken => MAX_CLEAR_CHUNK,
+                Stage::Preamble { .. } | Stage::Handshake(_) | Stage::Broken => MAX_CLEAR_CHUNK,
                 Stage::Sealed { .. } => MAX_CHUNK,
             };
             let Some(chunk) = self.inbox.chunk(limit)? else {
@@ -349,51 +368,39 @@ impl Channel {
         let Stage::Preamble { credentials, seed, attempt } = &self.stage else {
             return Ok(());
         };
-        let mut noise =
-            credentials.handshake(self.side, &theirs, seed.clone(), *attempt)?.map_err(ChannelError::Handshake)?;
+        let terms = credentials.negotiate(self.side, &theirs)?;
+        let mut noise = credentials.build(self.side, &terms, seed.clone()).map_err(ChannelError::Handshake)?;
         if self.side == Side::Initiator {
             write_handshake(&mut noise, &[], &mut self.output)?;
         }
-        self.invitation = handshake::invitation_of(Preamble::parse(&theirs)?);
-        let inputs = HandshakeInputs {
+        self.invitation = terms.invitation;
+        let handshake = Handshake {
+            noise,
             credentials: credentials.clone(),
             seed: seed.clone(),
-            preamble: theirs,
-            message: Vec::new(),
+            terms,
+            attempt: *attempt,
+            first: None,
         };
-        self.stage = Stage::Handshake { noise: Box::new(noise), messages_read: 0, inputs };
+        self.stage = Stage::Handshake(Box::new(handshake));
         Ok(())
     }
 
     fn read_handshake(&mut self, message: &[u8]) -> Result<Option<Step>, ChannelError> {
-        let Stage::Handshake { mut noise, messages_read, mut inputs } =
-            std::mem::replace(&mut self.stage, Stage::Broken)
-        else {
+        let Stage::Handshake(mut handshake) = std::mem::replace(&mut self.stage, Stage::Broken) else {
             return Err(ChannelError::Unexpected("a handshake message"));
         };
-        let mut payload = [0; MAX_CLEAR_CHUNK];
-        let ciphers = match noise.read_message(message, &mut payload) {
-            Ok(len) => payload.get(..len).unwrap_or_default().to_vec(),
-            // The accepting side's second message is the one the password goes into.
-            Err(snow::Error::Decrypt) if messages_read == 1 => {
-                let (retried, ciphers) = inputs.with_another_password(message).ok_or(ChannelError::WrongPassword)?;
-                noise = Box::new(retried);
-                ciphers
+        let shown = match (self.side, handshake.first.take()) {
+            (Side::Responder, None) => {
+                handshake.read_first(message, &mut self.output)?;
+                self.stage = Stage::Handshake(handshake);
+                return Ok(None);
             }
-            Err(error) => return Err(ChannelError::Handshake(error)),
+            (Side::Initiator, _) => handshake.read_second(message, &mut self.output)?,
+            (Side::Responder, Some(first)) => handshake.read_third(&first, message)?,
         };
 
-        if messages_read == 0 {
-            inputs.message = message.to_vec();
-        }
-        if !noise.is_handshake_finished() {
-            write_handshake(&mut noise, &inputs.credentials.ciphers, &mut self.output)?;
-        }
-        if !noise.is_handshake_finished() {
-            self.stage = Stage::Handshake { noise, inputs, messages_read: messages_read + 1 };
-            return Ok(None);
-        }
-
+        let noise = &mut handshake.noise;
         let key = noise
             .get_remote_static()
             .and_then(|key| key.try_into().ok())
@@ -408,7 +415,7 @@ impl Channel {
             receiving: CipherState::new(receiving),
             confirmed: false,
         };
-        Ok(Some(Step::Secured { key, ciphers }))
+        Ok(Some(Step::Secured { key, shown }))
     }
 
     fn read_refusal(&self, body: &[u8]) -> Result<Step, ChannelError> {
@@ -457,12 +464,20 @@ impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stage = match self.stage {
             Stage::Preamble { .. } => "preamble",
-            Stage::Handshake { .. } => "handshake",
+            Stage::Handshake(_) => "handshake",
             Stage::Sealed { .. } => "sealed",
             Stage::Broken => "broken",
         };
         f.debug_struct("Channel").field("side", &self.side).field("stage", &stage).finish_non_exhaustive()
     }
+}
+
+/// Reads a handshake message, and returns its payload.
+fn read_handshake(noise: &mut HandshakeState, message: &[u8]) -> Result<Vec<u8>, ChannelError> {
+    let mut payload = vec![0; MAX_CLEAR_CHUNK];
+    let len = noise.read_message(message, &mut payload).map_err(ChannelError::Handshake)?;
+    payload.truncate(len);
+    Ok(payload)
 }
 
 fn write_handshake(noise: &mut HandshakeState, payload: &[u8], output: &mut Vec<u8>) -> Result<(), ChannelError> {
@@ -475,9 +490,9 @@ fn write_handshake(noise: &mut HandshakeState, payload: &[u8], output: &mut Vec<
 
 /// The maximum length of a piece: a chunk, less its kind, the tag and the piece's flag.
 const MAX_PIECE: usize = MAX_CHUNK - 1 - TAG_LEN - 1;
-/// The maximum length of a chunk during the handshake, when nothing is longer than a refusal (515 bytes) or a handshake
-/// message (96).
-const MAX_CLEAR_CHUNK: usize = 1024;
+/// The maximum length of a chunk during the handshake, when nothing is longer than a second message with all its
+/// findings (under 3,000 bytes).
+const MAX_CLEAR_CHUNK: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -536,8 +551,16 @@ mod tests {
     }
 
     #[test]
+    fn a_handshake_without_a_password_proves_only_the_keys() {
+        let (a, b) = Pair::new(None, None).handshake();
+        for (steps, other) in [(a, 2), (b, 1)] {
+            assert_eq!(steps, Ok(vec![proved(other, Proof::Key)]));
+        }
+    }
+
+    #[test]
     fn both_ends_learn_each_others_key_and_exchange_messages() {
-        let mut pair = Pair::new(None, None);
+        let mut pair = Pair::new(Some("one"), Some("one"));
         let (a, b) = pair.handshake();
         assert_eq!(a, Ok(vec![secured(2)]));
         assert_eq!(b, Ok(vec![secured(1)]));
@@ -788,7 +811,12 @@ mod tests {
 
     /// Returns the step that ends a handshake with peer `n`.
     fn secured(n: u64) -> Step {
-        Step::Secured { key: *identity(n).public(), ciphers: vec![1, 2, u8::try_from(n).unwrap()] }
+        proved(n, Proof::Password)
+    }
+
+    fn proved(n: u64, proof: Proof) -> Step {
+        let shown = Shown { ciphers: vec![1, 2, u8::try_from(n).unwrap()], proof, findings: Vec::new() };
+        Step::Secured { key: *identity(n).public(), shown }
     }
 
     fn channel(n: u64, side: Side, password: Option<&str>, cluster: &str) -> Channel {
@@ -800,6 +828,8 @@ mod tests {
         let credentials = Credentials {
             identity: identity(n),
             psks: psks.collect(),
+            pairs: all.is_empty(),
+            findings: Vec::new(),
             cluster: cluster.to_owned(),
             ciphers: vec![1, 2, u8::try_from(n).unwrap()],
             joining: Joining::No,

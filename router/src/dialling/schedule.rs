@@ -95,7 +95,14 @@ impl Dial {
         }
     }
 
-    /// Suspends a waiting dial until [`Self::wake`] or [`Self::hurry`] is called.
+    /// Moves a waiting dial forward to this time, unless it is due sooner.
+    pub(crate) fn hurry(&mut self, to: Instant) {
+        if let State::Waiting { at } = &mut self.state {
+            *at = to.min(*at);
+        }
+    }
+
+    /// Suspends a waiting dial until [`Self::wake`] or [`Self::make_due`] is called.
     pub(crate) fn suspend(&mut self) {
         if let State::Waiting { .. } = self.state {
             self.state = State::Suspended;

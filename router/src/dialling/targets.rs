@@ -168,6 +168,17 @@ impl Targets {
         (self.entries.len() != before, dials)
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Target> {
+        self.entries.keys()
+    }
+
+    /// Moves the waiting dials of the targets that `which` selects forward to this time.
+    pub(crate) fn hurry(&mut self, which: impl Fn(&Target) -> bool, to: Instant) {
+        for (_, entry) in self.entries.iter_mut().filter(|(target, _)| which(target)) {
+            entry.dial.hurry(to);
+        }
+    }
+
     /// Returns the targets that are due to be dialled.
     pub(crate) fn due(&self, now: Instant) -> Vec<Target> {
         self.entries.iter().filter(|(_, entry)| entry.dial.is_due(now)).map(|(target, _)| target.clone()).collect()

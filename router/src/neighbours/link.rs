@@ -19,7 +19,7 @@ use weft_wire::control::{Hello, PathOptions, Suite};
 use weft_wire::lane::Lanes;
 use weft_wire::{Nickname, PeerName};
 
-use crate::control::{Channel, ChannelError, Side};
+use crate::control::{Channel, ChannelError, Proof, Side};
 use crate::dialling::discovery::Candidate;
 use crate::key_rotation::Keys;
 use crate::neighbours::relayed::{MESSAGE_RATE, RELAYED_RATE, RateLimiter};
@@ -39,6 +39,8 @@ pub(crate) struct Link {
     pub(crate) channel: Channel,
     /// The other side's static key, once the handshake has shown it.
     pub(crate) key: Option<[u8; 32]>,
+    /// What the handshake has proved of the other side; `None` before its end, and after a handover.
+    pub(crate) proof: Option<Proof>,
     /// The ciphers that the other side listed in the handshake; older releases list none.
     pub(crate) ciphers: Vec<Suite>,
     /// True if the other side reassembles fragmented packets.
@@ -145,6 +147,7 @@ impl Link {
             origin,
             channel,
             key: None,
+            proof: None,
             ciphers: Vec::new(),
             reassembles: false,
             knows_paths: false,

@@ -34,7 +34,11 @@ impl Router {
     /// Stops the router so that it restarts with a target's settings, if these differ from ours and this host may adopt
     /// them.
     fn adopt(&mut self, conn: ConnId, theirs: Vec<(String, String)>, now: Instant) {
-        if !self.conns.links.get(&conn).is_some_and(|link| matches!(link.origin, Origin::Target(_))) {
+        // Of two hosts that name each other, either may be the first to dial.
+        let is_target = self.conns.links.get(&conn).is_some_and(|link| {
+            matches!(link.origin, Origin::Target(_)) || link.key.is_some_and(|key| self.has_named(&key))
+        });
+        if !is_target || self.check_acquainted(conn).is_err() {
             return;
         }
         if let Some(settings) = self.settings.to_adopt(theirs) {
@@ -57,11 +61,16 @@ impl Router {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        if let Origin::Target(target) = &link.origin {
-            self.targets.leads_to(target, hello.name);
-        }
         let peer = hello.name;
+        let origin = link.origin.clone();
         link.hello = Some(hello);
+        if let Err(end) = self.check_acquainted(conn) {
+            self.turn_away(conn, end, now);
+            return;
+        }
+        if let Origin::Target(target) = &origin {
+            self.targets.leads_to(target, peer);
+        }
         self.admit(conn, now);
         // Even a connection that is refused as a duplicate shows another address of its peer.
         self.update_addresses(peer, now);
@@ -208,6 +217,7 @@ impl Router {
         let origin = link.origin.clone();
         if let Some(key) = link.key {
             self.targets.identify(key, peer);
+            self.recognise(peer, &key);
         }
         if origin == Origin::Inbound {
             self.handshakes.record_admission(remote.ip(), now);

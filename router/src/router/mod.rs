@@ -6,6 +6,7 @@
 //! * `mod.rs`: the main public calls, the bytes of control connections, and messages to peers further away.
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: from the handshake to the peer's connection; contests, certificates and applicants.
+//! * `pairing.rs`: connections whose handshake had no password.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
 //! * `paths.rs`, `data_streams.rs`: the path that its frames take.
 //! * `detachment.rs`: how it continues when its transport fails.
@@ -39,6 +40,7 @@ mod event_queue;
 mod handover;
 mod introduction;
 mod outbound;
+mod pairing;
 mod paths;
 mod relayed_control;
 mod report;
@@ -63,7 +65,7 @@ use weft_wire::message::HOP_LIMIT;
 use weft_wire::{PeerName, Subnet};
 use zeroize::Zeroizing;
 
-use crate::control::{Channel, Credentials, Joining, Side, Step};
+use crate::control::{Channel, Credentials, Joining, Shown, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
 use crate::dialling::targets::Targets;
@@ -72,6 +74,7 @@ use crate::neighbours::link::{Link, Origin, Stage};
 use crate::neighbours::link_table::LinkTable;
 use crate::neighbours::relayed::Relays;
 use crate::neighbours::selection::NeighbourSelection;
+use crate::pairing::Acquaintances;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
@@ -95,6 +98,11 @@ pub struct Router {
     credentials: Arc<Credentials>,
     settings: NetworkSettings,
     trust: trust::Trust,
+    /// The hosts that are admitted without a password; none unless this host pairs.
+    acquaintances: Acquaintances,
+    inquiry: Option<pairing::Inquiry>,
+    /// The time of the latest search for a waiting host among the targets, which may still be due.
+    last_search: Option<Instant>,
     rng: ChaCha20Rng,
     /// The time at which the router started; heartbeat timestamps count from it.
     epoch: Instant,
@@ -163,6 +171,8 @@ impl Router {
         let credentials = Credentials {
             identity: config.identity.clone(),
             psks: config.psks.clone(),
+            pairs: false,
+            findings: Vec::new(),
             cluster: config.cluster.clone(),
             ciphers: ciphers::emit(&config.ciphers),
             joining: Joining::No,
@@ -172,6 +182,9 @@ impl Router {
             credentials: Arc::new(credentials),
             settings: NetworkSettings::default(),
             trust: trust::Trust::default(),
+            acquaintances: Acquaintances::default(),
+            inquiry: None,
+            last_search: None,
             rng: ChaCha20Rng::from_seed(*seed),
             epoch: now,
             conns: Conns::default(),
@@ -360,6 +373,9 @@ impl Router {
         if self.redial_own_addresses_at.take_if(|until| *until <= now).is_some() {
             self.redial_own_addresses(now);
         }
+        if self.inquiry.as_ref().is_some_and(|inquiry| inquiry.deadline <= now) {
+            self.end_inquiry(now);
+        }
         self.update_neighbour_selection(now);
         self.dial_due(now);
         self.finish(now);
@@ -382,6 +398,7 @@ impl Router {
             timer(self.mesh.poll_timeout(), "routes"),
             timer(self.datapaths.poll_timeout(), "fast datapath"),
             timer(self.trust.poll_timeout(), "relay key"),
+            timer(self.inquiry.as_ref().map(|inquiry| inquiry.deadline), "inquiry"),
             timer(self.redial_own_addresses_at, "own addresses"),
         ]
         .into_iter()
@@ -504,37 +521,18 @@ impl Router {
     }
 
     fn handle_step(&mut self, conn: ConnId, step: Step, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&conn) else {
+        let Some(link) = self.conns.links.get(&conn) else {
             return;
         };
         let greeting = matches!(link.stage, Stage::Greeting { .. });
         let invitation = link.channel.invitation();
         match step {
-            Step::Secured { key, ciphers: codes } => {
-                link.key = Some(key);
-                if let Origin::Target(target) = &link.origin {
-                    self.targets.set_handshake_key(target, link.remote, key);
-                }
-                link.ciphers = ciphers::parse(&codes);
-                link.reassembles = ciphers::reassembles(&codes);
-                link.knows_paths = ciphers::knows_paths(&codes);
-                link.reads_path_options = ciphers::reads_path_options(&codes);
-                link.reads_introductions = ciphers::reads_introductions(&codes);
-
-                let side = link.side;
-                if link.reads_introductions
-                    && invitation.is_none()
-                    && let Some(introduction) = self.settings.introduction(self.trust.member())
-                {
-                    self.send_control(conn, &Control::Introduction(introduction), now);
-                }
-                // The accepting side answers when it has decided, so that nobody is connected at
-                // one end and refused at the other.
-                if side == Side::Initiator {
-                    self.greet(conn, now);
-                }
-            }
+            Step::Secured { key, shown } => self.handle_secured(conn, key, &shown, now),
             Step::DataStream(ticket) => self.accept_stream(conn, ticket, now),
+            // Its text is shown as a command, so nobody on the path may have forged it.
+            Step::Refused(Refusal { reason: RefusalReason::NotNamed, .. }) => {
+                self.refuse_unexpected(conn, "refusal in clear", now);
+            }
             Step::Refused(refusal) | Step::Message(Control::Refusal(refusal)) => {
                 self.end(conn, End::Refused(refusal), now);
             }
@@ -547,6 +545,50 @@ impl Router {
                 (message, None) if greeting => self.refuse_unexpected(conn, name_of(&message), now),
                 (message, None) => self.handle_message(conn, message, now),
             },
+        }
+    }
+
+    /// Handles the end of a handshake, in which the other side has shown this key.
+    fn handle_secured(&mut self, conn: ConnId, key: [u8; 32], shown: &Shown, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        link.key = Some(key);
+        link.proof = Some(shown.proof);
+        link.ciphers = ciphers::parse(&shown.ciphers);
+        link.reassembles = ciphers::reassembles(&shown.ciphers);
+        link.knows_paths = ciphers::knows_paths(&shown.ciphers);
+        link.reads_path_options = ciphers::reads_path_options(&shown.ciphers);
+        link.reads_introductions = ciphers::reads_introductions(&shown.ciphers);
+        if let Origin::Target(target) = link.origin.clone() {
+            self.targets.set_handshake_key(&target, link.remote, key);
+            if self.handle_answer(conn, &target, &key, &shown.findings, now) {
+                return;
+            }
+        }
+        self.introduce(conn, now);
+    }
+
+    /// Sends the first messages after a handshake, unless the other side is a stranger.
+    fn introduce(&mut self, conn: ConnId, now: Instant) {
+        let Some(link) = self.conns.links.get(&conn) else {
+            return;
+        };
+        let side = link.side;
+        let wants_introduction = link.reads_introductions && link.channel.invitation().is_none();
+        match self.check_acquainted(conn) {
+            Ok(()) => {}
+            Err(end) if side == Side::Initiator => return self.end(conn, end, now),
+            // The stranger is sent nothing, and is refused once its `Hello` has said who is waiting.
+            Err(_) => return,
+        }
+        if wants_introduction && let Some(introduction) = self.settings.introduction(self.trust.member()) {
+            self.send_control(conn, &Control::Introduction(introduction), now);
+        }
+        // The accepting side answers when it has decided, so that nobody is connected at one end and refused at the
+        // other.
+        if side == Side::Initiator {
+            self.greet(conn, now);
         }
     }
 
@@ -633,6 +675,15 @@ impl Router {
         Ok(())
     }
 
+    /// Sends an essential message that no other peer may see, and so only over a connection with its destination.
+    ///
+    /// # Errors
+    /// The peer has no connection with us, or the message is too long.
+    pub fn send_to_neighbour(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
+        self.conns.direct(to).ok_or(SendError::NoRoute(to))?;
+        self.send_urgent(to, body, now)
+    }
+
     /// Sends a gossip envelope to a neighbour, or to a peer that is about to be one.
     ///
     /// # Errors
@@ -678,7 +729,7 @@ impl Router {
         if routed.destination == self.config.name {
             let source = routed.source;
             if let Some(body) = self.trust.authenticate(routed, is_direct) {
-                self.events.push_back(Event::Message { from: source, body });
+                self.events.push_back(Event::Message { from: source, is_direct, body });
             }
             return;
         }

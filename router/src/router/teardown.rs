@@ -27,6 +27,8 @@ fn occupies_handshake_slot(link: &Link) -> bool {
 pub(super) enum End {
     /// We refuse the connection.
     Refuse(Refusal),
+    /// We refuse a host that has no password of ours, and that we have not named. The reason is for our own operator.
+    Stranger(Refusal, Reason),
     /// The other side has refused the connection.
     Refused(Refusal),
     /// The received data is invalid or cannot be decrypted.
@@ -39,7 +41,7 @@ impl End {
     /// Returns the refusal that we send, if any.
     fn our_refusal(&self) -> Option<Refusal> {
         match self {
-            Self::Refuse(refusal) => Some(refusal.clone()),
+            Self::Refuse(refusal) | Self::Stranger(refusal, _) => Some(refusal.clone()),
             Self::Broken(error) => error.refusal(),
             Self::Refused(_) | Self::Closed(_) => None,
         }
@@ -99,7 +101,7 @@ impl Router {
         match (sent_refusal, end) {
             (Some(refusal), _) => self.report_refusal(link.remote, refusal, false),
             (None, End::Refused(refusal)) => self.report_refusal(link.remote, refusal, true),
-            (None, End::Refuse(_) | End::Broken(_) | End::Closed(_)) => {}
+            (None, End::Refuse(_) | End::Stranger(..) | End::Broken(_) | End::Closed(_)) => {}
         }
     }
 
@@ -245,11 +247,13 @@ impl Router {
     fn record_failure(&mut self, link: &Link, end: &End, outcome: &DialOutcome, now: Instant) {
         let is_fault = match end {
             End::Refuse(refusal) | End::Refused(refusal) => !is_harmless(refusal.reason),
-            End::Broken(_) => true,
+            End::Stranger(..) | End::Broken(_) => true,
             End::Closed(_) => link.up().is_some(),
         };
         if link.origin == Origin::Inbound && is_fault {
-            self.failures.add(Failure { remote: link.remote, peer: link.peer(), reason: outcome.why.clone(), at: now });
+            // A stranger can claim any name.
+            let peer = if matches!(end, End::Stranger(..)) { None } else { link.peer() };
+            self.failures.add(Failure { remote: link.remote, peer, reason: outcome.why.clone(), at: now });
         }
     }
 
@@ -311,9 +315,10 @@ impl Router {
     fn connected_otherwise(&self, link: &Link, end: &End) -> Option<PeerName> {
         let is_duplicate = match end {
             End::Refuse(refusal) | End::Refused(refusal) => {
-                matches!(refusal.reason, RefusalReason::Duplicate | RefusalReason::WrongPassword)
+                use RefusalReason::{Duplicate, NotNamed, WrongPassword};
+                matches!(refusal.reason, Duplicate | WrongPassword | NotNamed)
             }
-            End::Broken(_) => false,
+            End::Stranger(..) | End::Broken(_) => false,
             End::Closed(_) => link.waits_for().is_some(),
         };
         if !is_duplicate {
@@ -334,7 +339,11 @@ impl Router {
 fn dial_outcome(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> DialOutcome {
     let why = match end {
         End::Refuse(refusal) => Reason::RefusedByUs(refusal.clone()),
-        End::Refused(refusal) => Reason::RefusedByPeer(refusal.clone()),
+        End::Stranger(_, why) => why.clone(),
+        End::Refused(refusal) => match (refusal.reason, &link.origin, refusal.text.parse()) {
+            (RefusalReason::NotNamed, Origin::Target(host), Ok(us)) => Reason::AwaitingName { host: host.clone(), us },
+            _ => Reason::RefusedByPeer(refusal.clone()),
+        },
         End::Broken(error) => error.refusal().map_or_else(|| Reason::Closed(error.to_string()), Reason::RefusedByUs),
         End::Closed(why) if link.side == Side::Initiator && link.has_received_nothing() => {
             Reason::Mute(Box::new(why.clone()))
@@ -375,6 +384,7 @@ fn is_harmless(reason: RefusalReason) -> bool {
         | RefusalReason::Stopping
         | RefusalReason::Certificate
         | RefusalReason::Invitation
+        | RefusalReason::NotNamed
         | RefusalReason::Protocol => false,
     }
 }

@@ -92,7 +92,7 @@ async fn own_state(dir: &Path, report: &mut impl FnMut(&str)) -> anyhow::Result<
     let store = Store::open_when_free(dir).await?;
     if store.load()?.is_some() {
         let kept = store.set_aside()?;
-        // No launch may take this for a host that never was in a network, and admit anybody.
+        // No launch may take this for a host that never was in a network, and start one of its own.
         Launched::with_password().save(dir)?;
         report(&format!(
             "the state is a copy of another host's, and is kept as {}; this one gets a new key",

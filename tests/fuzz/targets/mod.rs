@@ -248,6 +248,7 @@ pub fn router(data: &[u8]) {
     };
 
     let mut router = Router::new(config, [3; 32], now);
+    router.start_pairing(Default::default());
     let remote = SocketAddr::from(([198, 18, 0, 9], 40_000));
     let Some(conn) = router.handle_accepted(remote, now) else {
         panic!("the first connection was not taken");
@@ -261,7 +262,8 @@ pub fn router(data: &[u8]) {
 }
 
 fn router_corpus() -> Vec<Vec<u8>> {
-    let preamble = Preamble { oldest: 1, newest: 1, password: false, is_applicant: false, cluster: [0; 8] };
+    let preamble =
+        Preamble { oldest: 1, newest: 1, password: false, pairs: true, is_applicant: false, cluster: [0; 8] };
     // A preamble, then a handshake chunk of 32 bytes.
     let handshake = [preamble.emit(), vec![0, 33, 0], vec![9; 32]].concat();
     vec![handshake, Ticket(7).opening()]

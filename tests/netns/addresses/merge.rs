@@ -28,6 +28,7 @@ fn after_a_merge_one_container_keeps_a_duplicate_address_and_the_other_is_cut_of
         lab.ok(host, &[&attach[..], &[other, &other_target]].concat());
     }
     lab.ok("host1", &["weft", "connect", "host2"]);
+    lab.ok("host2", &["weft", "connect", "host1"]);
     // Containers with unique addresses reach each other across hosts.
     lab.wait_for_ping("c2", "c4", PROPAGATION_TIMEOUT);
     lab.wait_for_ping("c4", "c2", PROPAGATION_TIMEOUT);

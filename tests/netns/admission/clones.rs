@@ -34,6 +34,7 @@ fn a_copied_state_file_is_set_aside_and_the_host_joins_as_a_new_peer() {
     let warns_of_copy = |report: &Report| report.warnings.iter().any(|text| text.contains(&set_aside));
     assert!(warns_of_copy(&report), "{:?}", report.warnings);
 
+    lab.ok("host1", &["weft", "connect", "host2"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
 
@@ -57,7 +58,7 @@ fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() 
     let lab = Lab::bare("clash", 3, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
-    lab.ok("host3", &["weft", "launch"]);
+    lab.ok("host3", &["weft", "launch", "host1"]);
     lab.ok("host1", &["weft", "launch", "host3"]);
     let launched = unix_seconds();
     for n in [1, 3] {
@@ -93,6 +94,7 @@ fn a_clone_beside_its_original_does_no_harm_and_joins_after_an_identity_reset() 
     lab.ok("host2", &["sh", "-ec", "ls /var/lib/weft/cloned-*.json"]);
     lab.ok("host2", &["weft", "launch", "host1"]);
     assert_ne!(lab.report("host2").router.name, original);
+    lab.ok("host1", &["weft", "connect", "host2"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     for (from, to) in [("c2", "c1"), ("c3", "c2"), ("c1", "c3")] {
         lab.wait_for_ping(from, to, PROPAGATION_TIMEOUT);
@@ -127,6 +129,7 @@ fn a_running_clone_is_detected_when_its_network_interface_appears_late() {
         ensure(is_new, report.router.name)
     });
     lab.ok("host2", &["weft", "connect", "host1"]);
+    lab.ok("host1", &["weft", "connect", "host2"]);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
     lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     assert_eq!(lab.report("host1").router.name, original);

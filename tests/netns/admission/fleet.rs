@@ -86,12 +86,12 @@ fn a_new_join_line_reunites_hosts_that_have_all_moved() {
 #[ignore = "needs root"]
 fn without_a_roster_a_former_neighbour_is_not_dialled() {
     let lab = Lab::bare("forgotten", 2, 0);
-    lab.sh("host1", "weft launch");
-    lab.sh("host2", "weft launch host1");
+    lab.sh("host1", "WEFT_PASSWORD=forgotten-secret weft launch");
+    lab.sh("host2", "WEFT_PASSWORD=forgotten-secret weft launch host1");
     wait_for_output(&lab, "host1", "weft check", "1 link");
     lab.sh("host2", "weft host forget host1; weft stop");
     // The first dial of a known host comes within five seconds, and would be listed as failed.
-    lab.sh("host1", "weft stop; weft launch; sleep 6");
+    lab.sh("host1", "weft stop; WEFT_PASSWORD=forgotten-secret weft launch; sleep 6");
     assert_eq!(lab.report("host1").router.connections, []);
 }
 
@@ -99,10 +99,11 @@ fn without_a_roster_a_former_neighbour_is_not_dialled() {
 #[ignore = "needs root"]
 fn without_a_roster_a_host_that_has_moved_finds_its_neighbour() {
     let lab = Lab::bare("wanderer", 2, 0);
-    lab.sh("host1", "weft launch");
-    lab.sh("host2", "weft launch host1");
+    let launch = "WEFT_PASSWORD=wanderers-secret weft launch";
+    lab.sh("host1", launch);
+    lab.sh("host2", &format!("{launch} host1"));
     wait_for_output(&lab, "host1", "cat /var/lib/weft/neighbours.json", "198.18.0.2");
-    lab.sh("host1", "weft stop; ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; weft launch");
+    lab.sh("host1", &format!("weft stop; ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; {launch}"));
     wait_for_output(&lab, "host1", "weft check || true", "1 link");
 }
 

@@ -180,15 +180,17 @@ fn a_joined_host_relaunches_from_its_state_file_and_a_foreground_join_takes_over
     lab.wait_for_ping("c2", "c1.corp.test", PROPAGATION_TIMEOUT);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn launch_and_join_pass_settings_to_the_systemd_service_and_reset_disables_it() {
-    let lab = Lab::bare("join-service", 2, 0);
+/// The start of a script on a host of [`lab_with_systemd`].
+const WITH_SYSTEMD: &str = "export PATH=/run/bin:$PATH; unset WEFT_CONFIG";
+
+/// Starts two hosts with a stand-in for `systemctl`, whose service has none of its caller's variables.
+fn lab_with_systemd(name: &str) -> Lab {
+    let lab = Lab::bare(name, 2, 0);
     let systemctl = r#"case $1 in
         is-enabled) [ -e /run/enabled ] && echo enabled ;;
         enable) touch /run/enabled ;;
         disable) rm /run/enabled ;;
-        start | restart) env -u WEFT_DNS_TTL weft launch --takeover && touch /run/started ;;
+        start | restart) env -u WEFT_DNS_TTL -u WEFT_PASSWORD weft launch --takeover --no-service && touch /run/started ;;
         esac"#;
     for host in ["host1", "host2"] {
         lab.sh(host, "rm -f /etc/systemd /etc/weft; mkdir -p /run/bin /run/systemd/system /etc/systemd/system");
@@ -198,7 +200,32 @@ fn launch_and_join_pass_settings_to_the_systemd_service_and_reset_disables_it() 
             &format!("printf '#!/bin/sh\\n%s' '{systemctl}' >/run/bin/systemctl; chmod +x /run/bin/systemctl"),
         );
     }
-    let path = "export PATH=/run/bin:$PATH; unset WEFT_CONFIG";
+    lab
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_launch_with_a_password_comes_back_as_a_service_until_a_reset_deletes_what_it_has_saved() {
+    let lab = lab_with_systemd("launch-service");
+    let sh = |host, script: &str| lab.sh(host, &format!("{WITH_SYSTEMD}; {script}"));
+    sh("host1", &format!("{PASSWORD} weft launch --no-service; [ ! -e /run/enabled ]"));
+    sh("host2", "mkdir /etc/weft; echo 'nickname = \"mine\"' >/etc/weft/weft.toml");
+    sh("host2", "weft launch --password a-password-that-is-out-of-date --dns-ttl 7; weft stop");
+    let password = PASSWORD.strip_prefix("WEFT_PASSWORD=").unwrap();
+    sh("host2", &format!("echo {password} | weft launch --password-file /dev/stdin host1"));
+    assert_eq!(sh("host2", "[ -e /run/enabled ] && stat -c %a /etc/weft/weft.toml"), "600\n");
+
+    sh("host2", "weft stop; systemctl start weft");
+    wait_for_output(&lab, "host1", "weft host list", "mine");
+    wait_until_healthy(&lab, "host1");
+    assert_eq!(sh("host2", "weft reset && [ ! -e /run/enabled ] && cat /etc/weft/weft.toml"), "nickname = \"mine\"\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn launch_and_join_pass_settings_to_the_systemd_service_and_reset_disables_it() {
+    let lab = lab_with_systemd("join-service");
+    let path = WITH_SYSTEMD;
     let line = lab.sh("host1", &format!("{path}; WEFT_DNS_TTL=7 weft launch --nickname first >&2; weft invite"));
     lab.sh("host2", &format!("{path}; WEFT_DNS_TTL=7 {} --nickname second", line.trim()));
     for (host, nickname) in [("host1", "first"), ("host2", "second")] {

@@ -30,10 +30,11 @@ fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_ove
 #[test]
 #[ignore = "needs root"]
 fn a_container_cannot_connect_to_its_hosts_router_as_a_peer() {
-    let lab = Lab::without_certificates("intruder", 2, 1, &[]);
+    let password = "a-password-for-the-lan";
+    let lab = Lab::without_certificates("intruder", 2, 1, &["--password", password]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     lab.wait_for_ping("c1", exposed.trim(), PROPAGATION_TIMEOUT);
-    let try_to_join = |node, to: &str| lab.task(node, &["member", "enters", to, "-"]).concat();
+    let try_to_join = |node, to: &str| lab.task(node, &["member", "enters", to, password]).concat();
     for address in ["169.254.67.83", exposed.trim()] {
         assert_eq!(try_to_join("c1", address), "is none", "{address}");
     }

@@ -15,14 +15,13 @@ const NICKNAME: &str = "nickname-whose-name-is-nobodys-business";
 enum Admission {
     Invitation,
     Password,
-    Open,
+    Names,
 }
 
 #[test]
 #[ignore = "needs root"]
 fn nothing_but_sealed_bytes_crosses_the_lan() {
-    // Traffic is sealed without a password too, although anybody may then join.
-    for admission in [Admission::Invitation, Admission::Password, Admission::Open] {
+    for admission in [Admission::Invitation, Admission::Password, Admission::Names] {
         let lab = Lab::bare("capture", 2, 1);
         let folder = tempfile::tempdir().unwrap();
         let (path, capture_file) = shared_file(&folder, "frames");
@@ -44,13 +43,14 @@ fn nothing_but_sealed_bytes_crosses_the_lan() {
 fn launch_and_attach(lab: &Lab, admission: Admission) {
     let launch = match admission {
         Admission::Password => "weft launch --password a-password-for-the-lan",
-        Admission::Invitation | Admission::Open => "weft launch",
+        Admission::Invitation | Admission::Names => "weft launch",
     };
     lab.sh("host1", &format!("{launch} --nickname {NICKNAME}"));
     if admission == Admission::Invitation {
         lab.join("host2", &[]);
     } else {
         lab.sh("host2", &format!("{launch} host1"));
+        lab.sh("host1", "weft connect host2");
     }
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--name", CONTAINER, "netns:c2"]);

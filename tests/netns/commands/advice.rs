@@ -83,7 +83,7 @@ fn a_command_without_effect_explains_that_on_stderr_and_succeeds() {
         ensure(warns_of_no_peers, format!("{warnings:?}"))
     });
 
-    lab.ok("host2", &["weft", "launch"]);
+    lab.ok("host2", &["weft", "launch", "host1"]);
     let outcome = run_line(&lab, "host1", "weft connect host2");
     assert!(outcome.stderr.contains("connected to host2"), "{outcome:?}");
     let warnings = lab.report("host1").warnings;
@@ -99,12 +99,6 @@ nft add rule inet other in udp dport 6783 drop";
         let warnings = lab.report("host2").warnings;
         let warns = warnings.iter().any(|warning| warning.contains("host1") && warning.contains("open UDP port 6783"));
         ensure(warns, format!("{warnings:?}"))
-    });
-
-    // A router that runs as a system service can warn only in its log.
-    eventually("the log warns of an open network", PROPAGATION_TIMEOUT, || {
-        let log = lab.ok("host1", &["cat", "/var/lib/weft/weft.log"]);
-        ensure(log.contains("no password: "), log)
     });
 }
 

@@ -11,7 +11,7 @@ const FILE: &str = "/run/weft.toml";
 fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     let lab = Lab::bare("set", 2, 0);
     let trusted = "--trusted-subnets=198.18.0.0/24";
-    lab.ok("host1", &["weft", "launch", trusted]);
+    lab.ok("host1", &["weft", "launch", trusted, "host2"]);
     lab.ok("host2", &["weft", "launch"]);
     let set = |words: &[&str]| lab.exec("host2", &[&["weft", "set"], words].concat());
     let wait_for_datapath = |is_fast: bool| {
@@ -62,7 +62,7 @@ fn the_configuration_file_is_validated_at_launch_and_reloaded_on_sighup() {
         lab.ok("host2", &["sh", "-c", &line]);
     };
     let launch = ["env", "WEFT_CONFIG=/run/weft.toml", "WEFT_DNS_TTL=7", "weft", "launch", "--foreground=false"];
-    lab.ok("host1", &["weft", "launch", "--trusted-subnets", "198.18.0.0/24"]);
+    lab.ok("host1", &["weft", "launch", "--trusted-subnets", "198.18.0.0/24", "host2"]);
 
     write("nickname = \"two\"\ncolour = \"red\"\n");
     let refused = lab.exec("host2", &launch).failure(2);

@@ -14,6 +14,8 @@ use crate::policy::policies::selector;
 
 /// The address of the API server, which runs on host3. host3 is not a node unless a test adds it.
 const SERVER: &str = "198.18.0.3";
+/// The variable that the routers get from the chart's Secret.
+const PASSWORD: &str = "WEFT_PASSWORD=a-password-for-the-cluster";
 
 /// A lab with a fake Kubernetes API server, which serves the objects in `folder`.
 struct Cluster {
@@ -58,7 +60,7 @@ impl Cluster {
         let server = format!("KUBERNETES_SERVICE_HOST={SERVER}");
         let files = format!("--kubernetes-account={}", self.path().display());
         let launch = ["weft", "launch", "--kubernetes", &files];
-        let variables = ["env", &server, "KUBERNETES_SERVICE_PORT=6443"];
+        let variables = ["env", &server, "KUBERNETES_SERVICE_PORT=6443", PASSWORD];
         self.lab.ok(host, &[&variables[..], &launch].concat());
     }
 
@@ -127,7 +129,7 @@ fn kubernetes_policies_apply_between_pods_and_survive_an_api_server_outage() {
         cluster.launch(host);
     }
     // A peer that is not a node receives no Kubernetes policy.
-    cluster.lab.ok("host3", &["weft", "launch", "host1"]);
+    cluster.lab.ok("host3", &["env", PASSWORD, "weft", "launch", "host1"]);
     let db = cluster.add_and_wait("shop.c3", "host2");
     let _ports = cluster.lab.helper("c3", &["ports-serve"]);
     cluster.add_and_wait("shop.c1", "host1");

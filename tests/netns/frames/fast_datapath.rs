@@ -21,7 +21,7 @@ pub(crate) const FASTDP_TIMEOUT: Duration = Duration::from_secs(30);
 fn the_next_command_finds_a_new_link_fast_and_a_killed_router_dead() {
     let lab = Lab::bare("next-line", 2, 0);
     let launch = format!("weft launch {}", TRUST_LAN.join(" "));
-    lab.sh("host1", &launch);
+    lab.sh("host1", &format!("{launch} host2"));
     lab.sh("host2", &format!("{launch} host1; weft status connections | grep unencrypted"));
     lab.crash("host2");
     lab.sh("host1", "weft rmpeer host2");

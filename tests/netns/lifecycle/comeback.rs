@@ -191,7 +191,7 @@ fn a_host_given_a_peer_after_its_launch_does_not_bootstrap_alone() {
         let status = lab.ok("host2", &["weft", "status", "ipam"]);
         ensure(status.contains("waiting for 2 peers"), status)
     });
-    lab.ok("host1", &["weft", "launch"]);
+    lab.ok("host1", &["weft", "launch", "host2"]);
     eventually("both divide the range", PROPAGATION_TIMEOUT, || {
         let output = lab.ok("host2", &["cat", "/run/said"]);
         ensure(output.starts_with("10."), output)
@@ -246,9 +246,9 @@ fn containers_keep_their_addresses_though_somebody_deletes_the_state() {
     assert_eq!(before.len(), 2);
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["rm", "/var/lib/weft/state.json"]);
-    // The certificate is lost too, and the host does not come back open unless it is told to.
+    // The certificate is lost too, and the host does not start a network of its own unless it is told to.
     let refusal = lab.exec("host1", &["weft", "launch"]).failure(1);
-    assert!(refusal.contains("anybody could join"), "{refusal}");
+    assert!(refusal.contains("its peers would refuse it"), "{refusal}");
     lab.ok("host1", &["weft", "launch", "--no-resume"]);
     eventually("both are known again", PROPAGATION_TIMEOUT, || {
         let now = held();

@@ -9,7 +9,7 @@ use support::{ensure, eventually};
 #[ignore = "needs root"]
 fn a_target_name_is_resolved_at_each_attempt_and_all_its_addresses_are_dialled() {
     let lab = Lab::bare("names", 2, 1);
-    lab.ok("host1", &["weft", "launch"]);
+    lab.ok("host1", &["weft", "launch", "host2"]);
     set_hosts(&lab, "198.18.0.77 elsewhere");
     lab.ok("host2", &["weft", "launch", "elsewhere"]);
     eventually("the unused address is dialled", PROPAGATION_TIMEOUT, || {

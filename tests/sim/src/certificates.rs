@@ -94,7 +94,7 @@ impl World {
 
     /// Adds the first host of a network with certificates.
     pub(crate) fn found_network(&mut self, settings: Settings) {
-        let n = self.add(settings);
+        let n = self.add(Settings { psk: None, ..settings });
         self.convert(n);
         self.finish_conversion();
     }

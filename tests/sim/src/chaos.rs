@@ -67,7 +67,7 @@ impl World {
     /// Returns the settings of a new peer, with the pool and password that all peers have in this run.
     fn settings(&self, n: usize) -> Settings {
         let mut settings = Settings::new(n);
-        settings.psk = self.model.keyring.anchor();
+        settings.psk = self.model.keyring.anchor().or(settings.psk);
         if let Some(pool) = self.first_pool {
             settings.pools = vec![pool];
         }

@@ -155,7 +155,7 @@ fn network(seed: u64, broken: Broken, has_password: bool) -> World {
     let count = 4 + world.pick(2);
     for n in 0..count {
         let mut settings = Settings::new(n);
-        settings.psk = world.model.keyring.anchor();
+        settings.psk = world.model.keyring.anchor().or(settings.psk);
         settings.targets = (0..count).filter(|to| *to != n).collect();
         world.add(settings);
     }

@@ -33,6 +33,7 @@ use crate::world::World;
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) nickname: String,
+    /// The password; without one, the host pairs with the hosts that it names.
     pub(crate) psk: Option<Psk>,
     /// The number of the peer's network. Peers with the same number share a password, and others must not connect.
     pub(crate) network: usize,
@@ -131,7 +132,7 @@ impl Settings {
     pub(crate) fn new(n: usize) -> Self {
         Self {
             nickname: format!("n{n}"),
-            psk: None,
+            psk: Some(Psk::from_bytes([1; 32].into())),
             network: 0,
             pools: vec!["10.32.0.0/24".parse().unwrap()],
             init: BootstrapMode::Consensus(None),
@@ -295,6 +296,7 @@ impl World {
         let start = Start {
             identity: peer.identity.clone(),
             password: peer.settings.psk.clone(),
+            had_no_password: !is_new && peer.settings.psk.is_none(),
             state: disk.load(),
             disk_failure,
             ports: Some(ports),

@@ -163,7 +163,8 @@ impl World {
         }
 
         let port = 40_000 + u16::try_from(end.2.0 % 20_000).unwrap();
-        let remote = SocketAddr::new(self.net.wires.address(from, nic).ip(), port);
+        let source = self.net.wires.masqueraded.get(&from).unwrap_or(&from);
+        let remote = SocketAddr::new(self.net.wires.address(*source, nic).ip(), port);
         let now = self.now_at(to);
         let run = self.peers[to].run;
         let accepted = self.up(to).accept(remote, now);

@@ -62,6 +62,8 @@ pub(crate) struct Wires {
     pub(crate) lans: BTreeMap<usize, u64>,
     /// The hosts whose uplinks are behind a NAT. Those of one LAN share it, and it has no hairpin.
     pub(crate) behind_nat: BTreeSet<usize>,
+    /// The hosts whose dials come from the address of another, with that host.
+    pub(crate) masqueraded: BTreeMap<usize, usize>,
     pub(crate) flaws: BTreeMap<Wire, Flaw>,
     /// The hosts' uplinks that have a limited rate.
     pub(crate) lines: BTreeMap<(usize, Direction), Line>,

@@ -4,15 +4,15 @@
 //! Until the last step is done, the lab exits with this process (see `lan`), and an interruption takes it down, so no
 //! half-built lab is left behind.
 
-use std::fs;
 use std::io::Write;
 use std::process::{ChildStdin, Stdio};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use weft_api::report::{Reach, Report};
+use weft_daemon::process::program::PASSWORD;
 
 use super::interrupt::Interruption;
 use super::lan::STAY;
@@ -102,7 +102,7 @@ impl StartingLab {
 
     fn steps(&self, launch: &[String]) -> Result<(Vec<AttachedContainer>, Matrix)> {
         self.launch(launch)?;
-        self.connect()?;
+        self.connect(has_password(launch))?;
         let attached = self.attach()?;
         Ok((attached, self.settle()?))
     }
@@ -118,11 +118,21 @@ impl StartingLab {
         Ok(())
     }
 
-    fn connect(&self) -> Result<()> {
+    fn connect(&self, has_password: bool) -> Result<()> {
         let layout = self.lab.layout();
         let first = Node::Host(1);
-        for host in layout.hosts().skip(1) {
-            self.lab.run(host, &["weft", "connect", &first.to_string()])?;
+        let others: Vec<Node> = layout.hosts().skip(1).collect();
+        let mut connecting = Vec::new();
+        for &host in &others {
+            connecting.push(self.lab.start(host, &["weft", "connect", &first.to_string()])?);
+        }
+        // Without a password, the first host must name the others in turn.
+        if !others.is_empty() && !has_password {
+            let names: Vec<String> = others.iter().map(Node::to_string).collect();
+            connecting.push(self.lab.start(first, &["weft", "connect", &names.join(",")])?);
+        }
+        for command in connecting {
+            command.finish()?;
         }
         say::progress(&format!("routers: launched on {} hosts, connected to {first} by name", layout.hosts));
 
@@ -187,6 +197,12 @@ impl StartingLab {
         self.lab.record.end()?;
         self.locked.remove()
     }
+}
+
+/// Returns whether the routers get a password, from these arguments or from the variables that they inherit.
+fn has_password(launch: &[String]) -> bool {
+    let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
+    launch.iter().any(|word| word.starts_with("--password")) || is_set(PASSWORD) || is_set("WEFT_PASSWORD_FILE")
 }
 
 fn settle_timeout(layout: Layout) -> Duration {

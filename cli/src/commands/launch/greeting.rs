@@ -4,22 +4,22 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::codes::{Code, WithCodes};
-use weft_api::report::{Connection, Encryption, Overlay, Reach, Router, TargetStatus};
+use weft_api::report::{Connection, Overlay, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
 
 use crate::{GlobalArgs, Output};
 
 /// Prints to standard error the status of a newly started router, and how other hosts can join it.
-pub fn greet(global: &GlobalArgs) {
+pub fn greet(global: &GlobalArgs, has_password: bool) {
     let client = Client::new(&global.socket);
     // If the router exits meanwhile, the reason is in its log.
-    if let Ok(Ok(report)) = block_on(wait_for_report(&client, FIRST_CONNECTION_TIMEOUT, is_answered)) {
+    if let Ok(Ok(report)) = block_on(wait_for_targets(&client, is_answered)) {
         let mut output = Output::new(global.json);
         for warning in warnings(&report) {
             output.note(warning);
         }
-        if let Some(line) = announcement(&report) {
+        if let Some(line) = announcement(&report, has_password) {
             output.announce(&line);
         }
     }
@@ -27,11 +27,32 @@ pub fn greet(global: &GlobalArgs) {
 
 /// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
-    let report = wait_for_report(client, FIRST_CONNECTION_TIMEOUT, |router| {
-        router.target_status.iter().filter(|target| is_named(target, named)).all(is_settled)
+    let report = wait_for_targets(client, |router| {
+        let mut targets = router.target_status.iter().filter(|target| is_named(target, named));
+        // A host that has just joined may adopt its network's settings, and start again.
+        targets.all(|target| is_settled(target) && (!target.connected || is_answered(router)))
     })
     .await?;
     Ok(report.router.target_status.iter().filter(|target| is_named(target, named)).map(outcome).collect())
+}
+
+/// Waits for the targets until the condition holds. One that has not named this host gets a moment more: it may have, and
+/// then dials back.
+async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) -> Called<WithCodes<Report>> {
+    let report = wait_for_report(client, FIRST_CONNECTION_TIMEOUT, &condition).await?;
+    let diagnoses = report.codes.iter().flat_map(|codes| &codes.targets);
+    let refusing: Vec<String> = (report.router.targets.iter().zip(diagnoses))
+        .filter(|(_, diagnosis)| diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.exact() == Code::NotNamed))
+        .map(|(target, _)| target.clone())
+        .collect();
+    if refusing.is_empty() {
+        return Ok(report);
+    }
+    wait_for_report(client, DIAL_BACK_TIMEOUT, |router| {
+        let mut targets = router.target_status.iter().filter(|target| is_named(target, &refusing));
+        targets.all(|target| target.connected) && condition(router)
+    })
+    .await
 }
 
 /// Returns whether a target is among `named`, ignoring case, brackets and a trailing dot.
@@ -58,13 +79,13 @@ fn outcome(target: &TargetStatus) -> String {
 fn warnings(report: &WithCodes<Report>) -> Vec<&str> {
     report
         .diagnosed_warnings()
-        .filter(|(_, diagnosis)| !matches!(diagnosis.code, Code::NoPassword | Code::StateCopied))
+        .filter(|(_, diagnosis)| diagnosis.code != Code::StateCopied)
         .map(|(text, _)| text)
         .collect()
 }
 
 /// Returns the line that says that weft is up, or `None` if the router has targets and reaches none.
-fn announcement(report: &Report) -> Option<String> {
+fn announcement(report: &Report, has_password: bool) -> Option<String> {
     let router = &report.router;
     let connected: Vec<&str> = router
         .target_status
@@ -79,7 +100,7 @@ fn announcement(report: &Report) -> Option<String> {
         // Nodes of a cluster find each other.
         let next = match report.kubernetes {
             Some(_) => "it connects to the other nodes of the cluster".to_owned(),
-            None => invitation(router),
+            None => invitation(router, has_password),
         };
         Some(format!("weft is up on {nickname}; {next}"))
     } else {
@@ -88,15 +109,12 @@ fn announcement(report: &Report) -> Option<String> {
 }
 
 /// Returns advice on the command with which another host joins.
-fn invitation(router: &Router) -> String {
-    if router.encryption == Encryption::Open && !router.certificates {
-        return format!(
-            "anybody who reaches port {} can join it until `weft invite`, which prints the line that adds a host",
-            router.port
-        );
-    }
+fn invitation(router: &Router, has_password: bool) -> String {
     if router.certificates {
         return "`weft invite` prints the line that adds a host".to_owned();
+    }
+    if !has_password {
+        return "`weft connect HOST` or `weft invite` adds a host".to_owned();
     }
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
         .map_or_else(|_| router.nickname.clone(), |name| name.trim().to_owned());
@@ -162,6 +180,8 @@ fn is_settled(target: &TargetStatus) -> bool {
 
 /// The time that `launch` and `connect` wait for peers to answer, before they report the outcome so far.
 const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time in which a host that has refused this one dials back, if it has named it. It first asks its other targets.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
@@ -226,15 +246,15 @@ mod tests {
     #[test]
     fn a_first_router_says_how_others_join_and_a_second_whom_it_joined() {
         let mut report = fresh();
-        report.warnings = vec![weft_api::report::OPEN_WARNING.to_owned(), "the range overlaps".to_owned()];
+        report.warnings = vec!["the range overlaps".to_owned()];
         assert_eq!(warnings(&report.clone().into()), ["the range overlaps"]);
-        let line = announcement(&report).unwrap();
+        let line = announcement(&report, false).unwrap();
         assert!(line.contains("weft invite"), "{line}");
         report.router = joined();
-        assert!(announcement(&report).unwrap().ends_with("connected to h2"));
+        assert!(announcement(&report, false).unwrap().ends_with("connected to h2"));
         for peer in &mut report.router.peers {
             peer.reachable = Reach::Unreachable;
         }
-        assert_eq!(announcement(&report), None, "no frames flow yet");
+        assert_eq!(announcement(&report, false), None, "no frames flow yet");
     }
 }

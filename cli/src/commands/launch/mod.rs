@@ -4,6 +4,7 @@
 //! list.
 
 mod background;
+mod boot;
 mod frontend;
 pub mod greeting;
 mod warnings;
@@ -32,16 +33,20 @@ use self::background::running;
 use self::frontend::Commands;
 use crate::env_file::{EnvFileRecord, PasswordState};
 use crate::values::{LAUNCH, lenient};
-use crate::{GlobalArgs, Output, flags, service, status, summary};
+use crate::{GlobalArgs, Output, flags, summary};
 
 /// Start weft on this host (also: `up`)
 ///
 /// Returns once the router answers; a pipe gets the host's id. Containers can be attached from then on, even before
 /// other hosts are reached. If a router is already running, the exit code is 3.
+///
+/// Only hosts that are named here or in `weft connect`, are invited, or have the password can join. With systemd, weft
+/// becomes a service that starts at boot, and these flags are saved in /etc/weft/weft.toml.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
   weft launch                                 the first host; `weft invite` adds the others
+  weft launch host1 host2 host3               the same line on each of these hosts
   weft launch --ipalloc-range 172.28.0.0/16   the first host, with other addresses for containers
   weft launch --password-file FILE host1      a further host of a network with a password")]
 #[command(args = flags::launch_arguments())]
@@ -86,7 +91,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     }
     if settings.kubernetes && password.is_none() && std::env::var_os(PASSWORD).is_some() {
         bail!(
-            "{PASSWORD} is empty, so anybody could join the pods' network: put a password into the Secret `weft` (`weft password` makes one), or leave the variable out for an open network"
+            "{PASSWORD} is empty, and the nodes join by it: put a password into the Secret `weft` (`weft password` makes one)"
         );
     }
 
@@ -117,20 +122,14 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
         });
     }
 
-    // A new host without peers is about to invite others, which the greeting tells it to do.
-    let is_first_host = settings.peers.is_empty() && last.is_none() && !settings.kubernetes;
-    for warning in warnings.iter().filter(|warning| !is_first_host || *warning != status::OPEN_NETWORK) {
+    for warning in &warnings {
         print_note(warning);
-    }
-    if !settings.takeover && service::is_enabled(&global.socket, &settings.state_dir) {
-        print_note(
-            "weft is a service on this host, but this router runs outside it: `systemctl start weft` hands it over to systemd",
-        );
     }
     let report = background::start(&global.socket, settings, password)?;
     let _ = block_on(DockerSockets::expected(settings, &global.socket).network());
     print_started(global, settings, is_certified, report)?;
-    greeting::greet(global);
+    greeting::greet(global, password.is_some());
+    boot::arrange(global, settings, password, last.is_none());
     Ok(())
 }
 
@@ -149,7 +148,7 @@ fn check_not_running(global: &GlobalArgs, settings: &Settings) -> anyhow::Result
     Ok(())
 }
 
-/// Fails if the router would be open, or have another password, by mistake.
+/// Fails if the router would have no password, or another one, by mistake.
 fn check_password(
     settings: &Settings,
     password: Option<&Password>,
@@ -157,18 +156,18 @@ fn check_password(
     last: Option<&Launched>,
     sources: &EnvFileRecord,
 ) -> anyhow::Result<()> {
-    let is_open = password.is_none() && !is_certified;
+    let is_missing = password.is_none() && !is_certified;
     let uses_variable = settings.password_file.is_none() && !is_certified;
     sources.check(PasswordState {
-        is_open,
-        was_open: last.is_some_and(|last| !last.password),
+        is_missing,
+        was_missing: last.is_some_and(|last| !last.password),
         is_password_new: uses_variable && !last.is_some_and(Launched::may_have_altered_password),
     })?;
-    if is_open && !settings.no_resume && last.is_some_and(|last| last.password) {
+    if is_missing && !settings.no_resume && last.is_some_and(|last| last.password) {
         // A damaged state file hides the certificate in it.
         state::check_readable(&settings.state_dir)?;
         bail!(
-            "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file). If the host had a certificate, join again with a new invitation. To start a network without a password, run `weft launch --no-resume`"
+            "this host had the network's password when it was launched last, and has none now: its peers would refuse it. Give the password as before (WEFT_PASSWORD, --password-file). If the host had a certificate, join again with a new invitation. To start a network without a password, run `weft launch --no-resume`"
         );
     }
     Ok(())

@@ -8,8 +8,9 @@ use weft_daemon::state::Launched;
 use weft_settings::{Password, Settings, Source};
 
 use crate::commands::weave;
-use crate::status::OPEN_NETWORK;
 use crate::variables;
+
+const WEAK_PASSWORD: &str = "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.";
 
 /// Returns notes on flags and variables that are ignored or possibly unintended. `definition` is clap's definition of
 /// the whole command line.
@@ -32,8 +33,8 @@ pub(super) fn about_settings(
     last: Option<&Launched>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    if !is_certified {
-        warnings.extend(weak_password_warning(password).map(str::to_owned));
+    if !is_certified && password.is_some_and(|password| strength_bits(password.as_str()) < WEAK_PASSWORD_BITS) {
+        warnings.push(WEAK_PASSWORD.to_owned());
     }
     warnings.extend(password.and_then(quoted_password_warning).map(str::to_owned));
     warnings.extend(readable_password_warning(settings));
@@ -42,17 +43,6 @@ pub(super) fn about_settings(
     }
     warnings.extend(vrf_warning(settings));
     warnings
-}
-
-/// Returns a warning if the password is missing or easy to guess.
-fn weak_password_warning(password: Option<&Password>) -> Option<&'static str> {
-    match password {
-        None => Some(OPEN_NETWORK),
-        Some(password) if strength_bits(password.as_str()) < WEAK_PASSWORD_BITS => Some(
-            "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.",
-        ),
-        Some(_) => None,
-    }
 }
 
 /// Returns a warning if the password is in quotation marks, which `docker run --env-file` keeps, unlike a shell or

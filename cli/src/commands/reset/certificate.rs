@@ -1,5 +1,4 @@
-//! The part of a reset for networks with certificates: it never loses a network key, and leaves no service enabled that
-//! would start an open router.
+//! The part of a reset for networks with certificates: it never loses a network key.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +13,6 @@ use weft_linux::system::files;
 use weft_trust::{Certificate, Role};
 
 use super::{STATE_FILE, delete};
-use crate::service;
 
 /// The certificate of a host that is about to be reset, and what the rest of its network depends on it for.
 pub(super) struct Membership {
@@ -118,16 +116,6 @@ fn keep_key(state_dir: &Path, key: &str) -> anyhow::Result<String> {
     Ok(format!(
         "the network key is kept as {shown}: give it to a host that stays with `weft admin unlock --keep FILE`, and delete it here"
     ))
-}
-
-/// Disables the service, which has no password, and would admit anybody at the next boot.
-pub(super) fn disable_service(socket: &Path, state_dir: &Path) -> anyhow::Result<Option<String>> {
-    if !service::is_enabled(socket, state_dir) {
-        return Ok(None);
-    }
-    service::control("disable", service::UNIT)
-        .context("the service cannot be disabled, and would start a router that admits anybody")?;
-    Ok(Some("weft no longer starts at boot, until this host joins a network again".to_owned()))
 }
 
 /// Reads the section `trust` of a state file, so that an invalid value in another section does not hide it.

@@ -43,6 +43,7 @@ use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::flags::socket;
 use crate::output::joined;
+use crate::service::{self, Configuration};
 use certificate::Membership;
 use docker::remove_plugin;
 pub(super) use docker::stop_plugin;
@@ -135,8 +136,10 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> CommandResult {
 pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let membership = Membership::find(client, &args.state_dir).await;
     let mut notes = hand_over_and_stop(client, args).await?;
+    if !args.identity || membership.is_some() {
+        notes.extend(disable_service(client.socket(), args)?);
+    }
     if membership.is_some() {
-        notes.extend(certificate::disable_service(client.socket(), &args.state_dir)?);
         files::remove_if_present(&token_beside(client.socket()))?;
     }
     late::forget_all(client.socket());
@@ -176,6 +179,19 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     let users = users_of_runtime(Path::new(DAEMON_JSON), &daemon).await;
     notes.extend(still_used(&users));
     Ok(notes)
+}
+
+/// Disables the service, which would start a new network at the next boot, and deletes the settings that were saved for
+/// it. A clone keeps them, since it stays in its network.
+fn disable_service(socket: &Path, args: &ResetArgs) -> anyhow::Result<Option<String>> {
+    if !service::is_enabled(socket, &args.state_dir) {
+        return Ok(None);
+    }
+    service::control("disable", service::UNIT).context("the service cannot be disabled")?;
+    if !args.identity {
+        Configuration::without_saved_values()?.save()?;
+    }
+    Ok(Some("weft no longer starts at boot, until this host joins a network again".to_owned()))
 }
 
 /// Hands the address space over, unless it is another host's, and stops the router.

@@ -36,6 +36,7 @@ use crate::gateways::{Roles, floating};
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
 use crate::objects::{outside_name, service};
+use crate::pairing::Pairing;
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
 use crate::trust::{ConversionContext, Registrar};
@@ -252,13 +253,15 @@ impl Peer {
             self.mesh.changes().certificates,
             self.trust.changes(),
             self.passwords.saved_changes(),
+            self.pairing.as_ref().map_or(0, Pairing::changes),
             self.passwords.rejoining.progress(),
             self.upkeep.maintenances,
             u64::from(self.outbox.disk.failure().is_some()),
         ];
         if self.derived.steps.admission.begin(&inputs) {
             let admission = self.admission();
-            let from = ConversionContext { admission, passwords: &self.passwords, is_node: self.cluster.is_node() };
+            let is_node = self.cluster.is_node();
+            let from = ConversionContext { pairing: self.pairing.as_ref(), passwords: &self.passwords, is_node };
             let can_save = self.outbox.disk.failure().is_none();
             self.trust.advance_conversion(from, can_save, &mut self.objects, &mut self.mesh, now);
             self.trust.reconcile_keys(can_save, &mut self.objects, &mut self.mesh, &self.config, now);
@@ -277,6 +280,9 @@ impl Peer {
     pub(crate) fn derive_trust(&mut self, now: Now) {
         self.config.mesh.password |= self.objects.trust.is_some();
         self.trust.apply(&mut self.objects, &mut self.mesh, &self.config, now.instant);
+        if self.trust.is_enforced() && self.pairing.take().is_some() {
+            self.mesh.router.stop_pairing();
+        }
     }
 
     /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
@@ -656,6 +662,7 @@ impl Peer {
             self.mesh.generation(),
             self.objects.saved_changes(),
             self.passwords.saved_changes(),
+            self.pairing.as_ref().map_or(u64::MAX, Pairing::changes),
             self.containers.changes().saved,
             self.derived.selectors.changes(),
             self.networks.changes(),
@@ -683,6 +690,7 @@ impl Peer {
         if sections.trust.is_some() {
             sections.network_settings = self.mesh.network_settings(&self.config.mesh);
         }
+        sections.pairing = self.pairing.as_ref().map(|pairing| pairing.saved(&self.mesh));
         self.passwords.save(&mut sections, &mut history);
         self.containers.save(&mut sections, &self.derived.selectors);
         self.networks.save(&mut sections);

@@ -24,7 +24,7 @@ impl Mesh {
                 self.gossip.handle_message(*from, bytes, now);
                 return;
             }
-            RouterEvent::Message { from, body } if body.first() != Some(&HOST_MESSAGE) => {
+            RouterEvent::Message { from, body, .. } if body.first() != Some(&HOST_MESSAGE) => {
                 self.on_address_message(*from, body, now);
                 return;
             }

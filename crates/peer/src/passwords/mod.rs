@@ -84,9 +84,13 @@ impl Passwords {
         match admission {
             Admission::Password => {}
             Admission::Certificates => return Err(has_certificates()),
-            Admission::Open => {
-                return Err(Failure::bad("this network has no password")
-                    .hint("stop weft on all hosts, and launch them with one"));
+            Admission::Pairing => {
+                return Err(Failure::bad(
+                    "the hosts of this network were given no password, and join by naming each other",
+                )
+                .hint(
+                    "`weft connect` or `weft invite` adds a host; for a password of your own, launch all hosts with it",
+                ));
             }
         }
         let Some(edit) = PasswordEdit::add(&self.table, psk, origin, mesh, now)? else {
@@ -234,8 +238,9 @@ pub(crate) fn ensure_revocable(admission: Admission) -> Result<(), Failure> {
     match admission {
         Admission::Password => Ok(()),
         Admission::Certificates => Err(has_certificates()),
-        Admission::Open => Err(Failure::bad("this network has no password: whoever reaches a host can join it")
-            .hint("stop weft on all hosts, and launch those that are to stay with one")),
+        Admission::Pairing => Err(Failure::bad("this network has no certificates yet, which a revocation needs").hint(
+            "run `weft admin init` first, with --force if the host is down; that alone excludes a host that is down",
+        )),
     }
 }
 
@@ -246,7 +251,7 @@ fn has_certificates() -> Failure {
 
 fn publish(passwords: &PasswordTable, mesh: &mut Mesh, now: Instant) {
     let keys = passwords.keys();
-    // Without any, the router would let everybody in.
+    // Without any, the router's keys are those of pairing or of certificates.
     if !keys.is_empty() {
         mesh.router.set_passwords(keys);
     }

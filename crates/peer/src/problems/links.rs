@@ -15,7 +15,8 @@ use crate::warning::MAX_NAMED;
 /// The least MTU with which IPv6 works (RFC 8200).
 const MIN_IPV6_MTU: u16 = 1280;
 /// The codes with which a host that runs turns another away.
-const REFUSALS: [Code; 6] = [
+const REFUSALS: [Code; 7] = [
+    Code::NotNamed,
     Code::Certificate,
     Code::WrongPassword,
     Code::PasswordOnOneSide,
@@ -201,11 +202,11 @@ fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &SurveyWithCode
     let mut problems = Vec::new();
     for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {
         let text = match target.peer {
-            None if REFUSALS.contains(&diagnosis.code) => target.info.clone(),
+            None if REFUSALS.contains(&diagnosis.exact()) => target.info.clone(),
             // It may be the only way to the hosts of the roster, which are named as down.
             None if is_alone && !survey.remedies.is_empty() => continue,
             None => format!("{}; if no host is there: weft host forget {}", target.info, target.target),
-            Some(_) if is_alone && REFUSALS.contains(&diagnosis.code) => target.info.clone(),
+            Some(_) if is_alone && REFUSALS.contains(&diagnosis.exact()) => target.info.clone(),
             Some(peer) if known.contains(&peer) => continue,
             Some(_) => format!(
                 "{}; that host is gone, so run `weft host forget {}` on {}",
@@ -214,7 +215,7 @@ fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &SurveyWithCode
         };
         let hosts = vec![host.nickname.clone(), target.target.clone()];
         let link = SubjectKind::Link.named(format!("{} {}", host.name, target.target));
-        problems.push(problem(diagnosis.code, link, hosts, text));
+        problems.push(problem(diagnosis.exact(), link, hosts, text));
     }
     problems
 }

@@ -18,6 +18,8 @@ use weft_wire::PeerName;
 
 use crate::checksum::Checksum;
 
+pub(crate) use self::warnings::notes;
+
 type Host = WithCodes<weft_api::survey::Host>;
 
 /// Returns all problems that a survey shows, the most serious first and without their times.

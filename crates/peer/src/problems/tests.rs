@@ -188,7 +188,7 @@ fn refused_peer_is_reported_only_while_a_host_is_missing() {
 fn findings_use_diagnosis_codes_rather_than_message_texts() {
     let mut survey = three();
     let mut codes = weft_api::codes::Codes::default();
-    codes.warnings = vec![Code::NoPassword.into(), Code::StateUnwritable.into()];
+    codes.warnings = vec![Code::HostWaiting.into(), Code::StateUnwritable.into()];
     codes.connections = vec![Some(Diagnosis::about(Code::Relayed, "host3")), None];
     survey.hosts[0].codes = Some(codes);
     survey.hosts[0].warnings = vec!["reworded".to_owned(), "the disk has MTU trouble".to_owned()];

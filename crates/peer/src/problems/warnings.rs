@@ -8,8 +8,8 @@ use weft_api::monitoring::{Problem, Subject, SubjectKind};
 use super::{Host, id_of_silence, problem};
 use crate::warning::MAX_NAMED;
 
-/// An open network and a project on weft's driver may be intended, and the comparison of hosts covers their MTUs.
-const NO_PROBLEMS: [Code; 3] = [Code::NoPassword, Code::ProjectUnrecorded, Code::MtuDiffers];
+/// A project on weft's driver may be intended, and the comparison of hosts covers their MTUs.
+const NO_PROBLEMS: [Code; 2] = [Code::ProjectUnrecorded, Code::MtuDiffers];
 
 /// The texts for one cause, each with the hosts that use it.
 type Wordings<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
@@ -26,6 +26,7 @@ pub(super) fn add_to(problems: &mut Vec<Problem>, hosts: &[&Host]) {
             let diagnosis = typed.get(text).unwrap_or(&own);
             let cause = diagnosis.caused_by.map(id_of_silence);
             if NO_PROBLEMS.contains(&diagnosis.exact())
+                || diagnosis.exact().is_note()
                 || problems.iter().any(|known| Some(&known.id) == cause.as_ref())
             {
                 continue;
@@ -47,6 +48,27 @@ pub(super) fn add_to(problems: &mut Vec<Problem>, hosts: &[&Host]) {
             None => problems.push(found),
         }
     }
+}
+
+/// Returns the hosts' warnings that only inform. Every host has the same review, so it is shown once.
+pub(crate) fn notes(hosts: &[Host]) -> Vec<Problem> {
+    let mut notes: Vec<Problem> = Vec::new();
+    for host in hosts {
+        for (text, diagnosis) in host.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.exact().is_note()) {
+            let code = diagnosis.exact();
+            if code != Code::WasOpen || notes.iter().all(|note| note.code != code.label()) {
+                let subject = SubjectKind::Host.named(host.name);
+                notes.push(problem(
+                    code,
+                    subject,
+                    vec![host.nickname.clone()],
+                    format!("on {}: {text}", host.nickname),
+                ));
+            }
+        }
+    }
+    notes.truncate(MAX_NAMED);
+    notes
 }
 
 /// Joins the texts for one cause. A text that not all `hosts` use names those that do.

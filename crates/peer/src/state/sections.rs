@@ -16,8 +16,8 @@ use weft_wire::hex::hex;
 use super::machine::Machine;
 use super::pool::{PoolForm, PoolState};
 use super::{
-    AttachmentState, BindingState, ExposedState, NameState, NetworkState, PasswordState, SharedState, TrustState,
-    unhex_key,
+    AttachmentState, BindingState, ExposedState, NameState, NetworkState, PairingState, PasswordState, SharedState,
+    TrustState, unhex_key,
 };
 
 /// Version of the file's format; a file of another version is not read.
@@ -56,6 +56,10 @@ pub struct Sections {
     /// can read the file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub passwords: BTreeMap<String, PasswordState>,
+    /// The generated passwords and the named hosts, on a host with neither a given password nor a certificate. It is
+    /// written even if empty, so that a release which would admit anybody does not start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pairing: Option<PairingState>,
     /// This host's certificate and keys, in a network with certificates. Left out otherwise, like the next six
     /// sections; so a release that would admit any host with the password does not start.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -44,6 +44,7 @@ use crate::kubernetes::Cluster;
 use crate::networks::Networks;
 use crate::objects::Objects;
 use crate::outbox::Outbox;
+use crate::pairing::Pairing;
 use crate::passwords::Passwords;
 use crate::remembered_warnings::RememberedWarnings;
 use crate::services::Services;
@@ -63,6 +64,7 @@ pub struct Status<'a> {
     pub(crate) datapaths: &'a Datapaths,
     pub(crate) discovery: &'a Discovery,
     pub(crate) cluster: &'a Cluster,
+    pub(crate) pairing: Option<&'a Pairing>,
     pub(crate) passwords: &'a Passwords,
     pub(crate) trust: &'a Trust,
     pub(crate) upkeep: &'a Upkeep,

@@ -185,7 +185,7 @@ impl Status<'_> {
             protocol: format!("weft {}", weft_wire::control::PROTOCOL),
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
-            encryption: if config.password { out::Encryption::Enabled } else { out::Encryption::Open },
+            encryption: out::Encryption::Enabled,
             certificates: self.mesh.router().member().is_some_and(|member| member.is_enforced),
             discovery: config.discovery,
             cluster: config.cluster.clone(),

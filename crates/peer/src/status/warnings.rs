@@ -9,6 +9,7 @@ use weft_desired::{Part, ReconcileFault, Subject};
 use weft_gossip::{Capability, Kind};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
+use weft_wire::control::RefusalReason;
 use weft_wire::weave;
 
 use super::{Status, default_ranges};
@@ -147,6 +148,7 @@ impl Status<'_> {
             if let Some(status) = target {
                 // If other hosts answer, this target may be gone for good.
                 if !self.mesh.reachable().is_empty()
+                    && last_error.and_then(Reason::refusal) != Some(RefusalReason::NotNamed)
                     && !self.cluster.is_node()
                     && !peer.is_some_and(|_| self.trust.is_enforced())
                 {
@@ -228,8 +230,8 @@ impl Status<'_> {
         warnings.extend(self.warnings.full_mac_table(mesh, now.instant));
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
 
-        if !self.config.mesh.password {
-            warnings.push(Warning::NoPassword);
+        if let Some(pairing) = self.pairing {
+            warnings.extend(pairing.warnings(mesh, self.objects));
         }
         warnings.extend(self.trust_report().warnings(self.config));
         warnings.extend(self.scope_warnings());

@@ -1,4 +1,4 @@
-//! Gives certificates to a network that has a password, while it runs; or to a host that is alone.
+//! Gives certificates to a network with a given or a generated password, while it runs.
 //!
 //! ```text
 //!   the host that starts it                       each other host
@@ -18,10 +18,10 @@ use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
 use super::Trust;
-use crate::admission::Admission;
 use crate::mesh::Mesh;
 use crate::objects::trust::Decree;
 use crate::objects::{Edit, Objects};
+use crate::pairing::{Pairing, open_hosts};
 use crate::passwords::Passwords;
 use crate::state::TrustState;
 use crate::{Failure, Now};
@@ -29,11 +29,19 @@ use crate::{Failure, Now};
 /// The facts about a network without certificates that its conversion depends on.
 #[derive(Clone, Copy)]
 pub(crate) struct ConversionContext<'a> {
-    /// The way in which hosts are admitted before the conversion.
-    pub(crate) admission: Admission,
+    /// The generated passwords, if this host was given none.
+    pub(crate) pairing: Option<&'a Pairing>,
     pub(crate) passwords: &'a Passwords,
     /// True if this host is a Kubernetes node.
     pub(crate) is_node: bool,
+}
+
+impl ConversionContext<'_> {
+    /// Returns the keys of the passwords, which stay as those of handshakes; none on a host that has met no other.
+    fn handshake_keys(&self) -> Vec<String> {
+        let keys = self.pairing.map_or_else(|| self.passwords.keys(), Pairing::keys);
+        keys.iter().map(|psk| hex(psk.bytes())).collect()
+    }
 }
 
 impl Trust {
@@ -75,11 +83,17 @@ impl Trust {
         from: ConversionContext<'_>,
         mesh: &Mesh,
     ) -> Result<TrustState, Failure> {
-        let is_open = from.admission == Admission::Open;
-        if is_open && !is_alone_and_open(from.admission, mesh) {
-            return Err(Failure::taken("this network has no password, so nobody knows who its hosts are").hint(
-                "launch all hosts with a password first; or `weft reset` this one, launch it alone, and invite the others",
-            ));
+        let open = if from.pairing.is_some() { open_hosts(mesh) } else { Vec::new() };
+        if !open.is_empty() {
+            let error = format!("these hosts still admit anybody: {}", open.join(", "));
+            return Err(Failure::taken(error).hint("upgrade weft there, or stop it"));
+        }
+        let mut psks = from.handshake_keys();
+        if psks.is_empty() {
+            if !mesh.reachable().is_empty() {
+                return Err(Failure::unavailable("the hosts have not agreed on a password yet").hint("try again"));
+            }
+            psks.push(hex(psk));
         }
         let has_nodes = mesh.info().node.is_some() || mesh.links().info().values().any(|info| info.node.is_some());
         if (from.is_node || has_nodes) && !force {
@@ -102,14 +116,14 @@ impl Trust {
         if !force && !left_out.is_empty() {
             let error =
                 format!("these hosts are down, or their weft is too old for certificates: {}", left_out.join(", "));
-            return Err(Failure::taken(error)
-                .hint("start or upgrade them; with --force they cannot connect until you invite them"));
+            return Err(Failure::taken(error).hint(
+                "start or upgrade them; after `weft admin init --force`, they cannot connect until you invite them",
+            ));
         }
 
         let key = SigningKey::derive(secret);
         let admin = Admin::network_key(key.clone());
         let grants = subjects.into_iter().map(|subject| admin.certify(subject, Role::Member)).collect();
-        let psks = if is_open { vec![hex(psk)] } else { handshake_keys(from.passwords) };
         Ok(TrustState {
             network_key: Some(hex(secret)),
             converting: Some(grants),
@@ -117,17 +131,29 @@ impl Trust {
         })
     }
 
-    /// Keeps a certificate that a converting peer publishes, if it is for this host and from the lowest network key so
-    /// far.
-    pub(crate) fn handle_grant(&mut self, grant: Certificate, verify: Verify) {
+    /// Keeps a certificate that a converting peer publishes, if it is for this host.
+    pub(crate) fn handle_grant(&mut self, peer: PeerName, grant: Certificate, verify: Verify) {
         let Some(key) = network_key(&grant) else {
             return;
         };
         let authority = Authority { network_keys: [key].into(), ..Default::default() };
-        let is_ours = grant.subject == self.subject && authority.check(&grant, verify).is_ok();
-        if is_ours && self.grant.as_ref().and_then(network_key).is_none_or(|other| key < other) {
-            self.grant = Some(grant);
+        if grant.subject == self.subject && authority.check(&grant, verify).is_ok() {
+            self.grants.insert(peer, grant);
         }
+    }
+
+    /// Forgets the certificate that a departed peer has offered.
+    pub(crate) fn forget_grant(&mut self, peer: PeerName) {
+        self.grants.remove(&peer);
+    }
+
+    /// Returns the offered certificate with the lowest network key, and that key. Anybody can publish one through a host
+    /// that is still open, so a host that pairs takes it only from a reachable peer of a network that has closed.
+    fn best_grant(&self, from: ConversionContext<'_>, mesh: &Mesh) -> Option<(PublicKey, &Certificate)> {
+        let is_credible =
+            |peer: &PeerName| from.pairing.is_none() || mesh.reachable().contains(peer) && open_hosts(mesh).is_empty();
+        let credible = self.grants.iter().filter(|(peer, _)| is_credible(peer));
+        credible.filter_map(|(_, grant)| Some((network_key(grant)?, grant))).min_by_key(|(key, _)| *key)
     }
 
     /// Publishes the granted certificates. If `can_save` is true, also stages the next step of the conversion.
@@ -173,12 +199,11 @@ impl Trust {
         }
 
         // Accept a grant, unless this host has one from a key that is as low.
-        let offer = self.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
-        if let Some((key, grant)) = offer {
+        if let Some((key, grant)) = self.best_grant(from, mesh) {
             let is_lower_key = state.is_none_or(|state| state.network_keys.first() > Some(&key));
-            if from.admission != Admission::Open && is_lower_key {
-                // A host that has restarted with a certificate no longer has the passwords.
-                let psks = state.map_or_else(|| handshake_keys(from.passwords), |state| state.psks.clone());
+            // A host that has restarted with a certificate no longer has the passwords.
+            let psks = state.map_or_else(|| from.handshake_keys(), |state| state.psks.clone());
+            if is_lower_key && !psks.is_empty() {
                 let mut accepted = TrustState::new([key].into(), grant.clone(), psks);
                 accepted.converting = Some(Vec::new());
                 return Ok(vec![Edit::Trust(accepted.into())]);
@@ -195,11 +220,6 @@ impl Trust {
         }
         Ok(edits)
     }
-}
-
-/// Returns whether this host has no password, no targets, and no other host that it knows of.
-pub(crate) fn is_alone_and_open(admission: Admission, mesh: &Mesh) -> bool {
-    admission == Admission::Open && other_hosts(mesh).is_empty() && mesh.router.targets().is_empty()
 }
 
 /// Returns the hosts that have yet to publish the certificate that this host has issued to them.
@@ -222,10 +242,6 @@ fn other_hosts(mesh: &Mesh) -> Vec<PeerName> {
     known.extend(mesh.router.connected());
     known.remove(&mesh.name());
     known.into_iter().collect()
-}
-
-fn handshake_keys(passwords: &Passwords) -> Vec<String> {
-    passwords.keys().iter().map(|psk| hex(psk.bytes())).collect()
 }
 
 fn network_key(certificate: &Certificate) -> Option<PublicKey> {

@@ -34,7 +34,7 @@ use weft_router::{ConnId, Identity, Psk};
 use weft_trust::{Admin, Authority, Certificate, Member, Role, Signer, SigningKey, Subject};
 use weft_wire::PeerName;
 
-pub(crate) use self::conversion::{ConversionContext, is_alone_and_open};
+pub(crate) use self::conversion::ConversionContext;
 pub use self::registrar::EPHEMERAL_TIMEOUT;
 pub(crate) use self::registrar::Registrar;
 pub(crate) use self::report::TrustReport;
@@ -67,8 +67,8 @@ pub(crate) struct Trust {
     peers: Counted<BTreeMap<PeerName, TrustEntry>>,
     /// The hosts that are being reset, this one included, each with the end of its [`DEPARTURE_GRACE`].
     departures: Counted<BTreeMap<PeerName, Instant>>,
-    /// The certificate that a conversion offers this host.
-    grant: Option<Certificate>,
+    /// The certificates that conversions offer this host, by the peer that publishes each.
+    grants: BTreeMap<PeerName, Certificate>,
     /// The joining hosts that get their reply once their admission is saved, by the ticket of that write.
     applicants: BTreeMap<Ticket, Applicant>,
     /// The time since which there have been provisional objects, and a neighbour that could bring their replacements.
@@ -93,7 +93,7 @@ impl Trust {
             roster: Roster::default(),
             peers: Counted::default(),
             departures: Counted::default(),
-            grant: None,
+            grants: BTreeMap::new(),
             applicants: BTreeMap::new(),
             awaits_replacements: None,
         }

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use thiserror::Error;
 use weft_api::container_fault::ContainerFault;
 use weft_api::gateway_bridge;
-use weft_api::report::OPEN_WARNING;
 use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
 
@@ -152,8 +151,15 @@ pub(crate) enum Warning {
     RangeFull { subnet: String, used: usize, size: u128 },
 
     // Admission
-    #[error("{}", OPEN_WARNING)]
-    NoPassword,
+    #[error("anybody can still join through {}, whose release admits hosts without a password: upgrade weft there", hosts.join(", "))]
+    OpenHosts { hosts: Vec<String> },
+    #[error(
+        "this network was open to anybody until its upgrade. Check that all of this is yours: {}. `weft export` shows the objects; to ban a host, run `weft admin init` and `weft host revoke HOST`",
+        found.join(", ")
+    )]
+    Closed { found: Vec<String> },
+    #[error("{who}")]
+    Waiting { who: String },
     #[error(
         "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
     )]

@@ -39,6 +39,7 @@ pub struct Settings {
     /// True if the peers and the settings of the last run are to be forgotten.
     pub no_resume: bool,
     pub no_restart: bool,
+    pub no_service: bool,
     pub log_level: LogLevel,
     pub log_format: LogFormat,
 
@@ -234,6 +235,7 @@ impl Settings {
             resume: may_resume && !no_resume,
             no_resume,
             no_restart: merged.is_on("no-restart")?,
+            no_service: merged.is_on("no-service")?,
             log_level: merged.get("log-level")?.one(parse::log_level)?,
             log_format: merged.get("log-format")?.one(str::parse)?,
 

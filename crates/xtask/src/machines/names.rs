@@ -12,7 +12,7 @@ const SET_UP_RESOLVED: &str = "cp -a resolved/usr/. /usr/; systemd-sysusers; sys
 const SET_UP_HOSTS: &str = "ip netns add other; ip link add other up type veth peer name eth0 netns other
     ip addr add 192.0.2.1/24 dev other; ip -n other addr add 192.0.2.2/24 dev eth0
     ip -n other link set eth0 up; ip -n other link set lo up
-    weft launch
+    weft launch 192.0.2.2
     other='nsenter --net=/run/netns/other weft --socket /run/other/weft.sock'
     $other launch --nickname other --state-dir /var/lib/other --no-plugin --no-proxy 192.0.2.1
     $other dns add 203.0.113.7 --name web

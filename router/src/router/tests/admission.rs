@@ -129,6 +129,7 @@ fn another_cluster_and_a_one_sided_password_are_reported_on_both_ends() {
     let other = Config { cluster: "other".to_owned(), ..config(1) };
     for (config1, words) in [(other, "other cluster"), (with_password(1, "two"), "password on one side only")] {
         let mut net = Net::new([config(0), config1]);
+        net.nodes[0].router.start_pairing(Default::default());
         net.connect(0, "n1");
         net.run_secs(1);
         for n in 0..2 {

@@ -261,7 +261,7 @@ fn messages_are_relayed_to_a_peer_that_is_no_neighbour() {
     net.process_events(0);
     net.run_secs(1);
     let body = b"hello".to_vec();
-    assert_eq!(net.nodes[2].log.last(), Some(&Event::Message { from: a, body }));
+    assert_eq!(net.nodes[2].log.last(), Some(&Event::Message { from: a, is_direct: false, body }));
     assert_eq!(net.count(1, |event| matches!(event, Event::Message { .. })), 0);
 }
 

@@ -214,7 +214,9 @@ impl Pair {
         let theirs = config(1);
         let credentials = Credentials {
             identity: theirs.identity,
-            psks: vec![],
+            psks: theirs.psks,
+            pairs: false,
+            findings: Vec::new(),
             cluster: theirs.cluster,
             ciphers: vec![],
             joining: Default::default(),

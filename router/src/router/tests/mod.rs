@@ -6,6 +6,7 @@ mod established;
 mod lanes;
 mod misbehaving_peer;
 mod net;
+mod pairing;
 mod relayed_control;
 mod revocation;
 mod signatures;

@@ -98,7 +98,7 @@ pub(super) fn config(n: u8) -> Config {
         nickname: Nickname::new(&format!("n{n}")),
         uid: PeerUid(u64::from(n) + 100),
         started: 1_800_000_000,
-        psks: vec![],
+        psks: vec![Psk::from_bytes([1; 32].into())],
         cluster: "weft".to_owned(),
         port: 6783,
         mtu: 1376,

@@ -183,6 +183,9 @@ impl Member {
         };
         let now = Instant::now();
         let mut router = Router::new(config, [9; 32], now);
+        if psks.is_empty() {
+            router.start_pairing(Default::default());
+        }
         router.connect(&[to.parse().unwrap()], true, now);
         Self { router, to: (to, PORT).to_socket_addrs().unwrap().next().unwrap(), stream: None }
     }

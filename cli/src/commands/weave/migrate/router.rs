@@ -42,8 +42,9 @@ pub(super) fn program(client: &Client, words: &[&str]) -> Command {
 /// Returns the command that launches a router which allocates no addresses yet, since it does not know which are in
 /// use.
 pub(super) fn launch_command(client: &Client) -> Command {
-    // The router must outlive this process, regardless of variables and the configuration file.
-    program(client, &["launch", "--foreground=false", "--ipalloc-shared"])
+    // The router must outlive this process, regardless of variables and the configuration file. `boot` decides what
+    // starts at boot.
+    program(client, &["launch", "--foreground=false", "--no-service", "--ipalloc-shared"])
 }
 
 /// Starts the router unless it runs, and returns when it answers.

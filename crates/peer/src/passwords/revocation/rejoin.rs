@@ -98,8 +98,8 @@ impl RevocationContext<'_> {
         };
         let body = [header(PASSWORD_SUMMARY, 0), text].concat();
         // The message holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
-        for peer in self.mesh.router.connected().into_iter().filter(|peer| to.contains(peer)) {
-            if let Err(error) = self.mesh.router.send_urgent(peer, body.clone(), self.now.instant) {
+        for &peer in to {
+            if let Err(error) = self.mesh.router.send_to_neighbour(peer, body.clone(), self.now.instant) {
                 debug!(%peer, %error, "the password summary was not sent");
             }
         }

@@ -1,0 +1,66 @@
+//! Makes the router that `weft launch` has started in the background come back after a reboot.
+//!
+//! The router is started first, so that wrong settings are never saved. The service then takes over from it.
+
+use std::env;
+
+use weft_daemon::process::program::is_service;
+use weft_settings::file::{ConfigFile, DEFAULT_CONFIG_PATH};
+use weft_settings::{Password, Settings, Source, Value, table};
+
+use crate::env_file::{self, DEFAULT_ENV_FILE};
+use crate::service::{self, Configuration, UNIT};
+use crate::{GlobalArgs, Output};
+
+/// Hands the router over to systemd, unless something else is in charge of it. A failure is only reported, since the
+/// router runs.
+pub(super) fn arrange(global: &GlobalArgs, settings: &Settings, password: Option<&Password>, is_first_launch: bool) {
+    if settings.no_service || settings.no_restart || is_service() || service::is_in_unit() {
+        return;
+    }
+    let mut output = Output::new(global.json);
+    if service::is_available(&global.socket, &settings.state_dir) {
+        let note = become_service(settings, password).unwrap_or_else(|error| {
+            format!("weft runs outside systemd, and may not start at the next boot: {error:#}. Fix that, then run `weft restart`")
+        });
+        output.note(&note);
+    } else if is_first_launch {
+        service::note_manual_start(&mut output);
+    }
+}
+
+/// Saves the settings, and enables and starts the service. Returns a note for the user.
+fn become_service(settings: &Settings, password: Option<&Password>) -> anyhow::Result<String> {
+    let password = saved_password(settings, password)?;
+    let mut values = service::given_values(settings);
+    // The state has the peers, and `weft host forget` could not drop them from the file.
+    values.retain(|value| value.definition.name != "peers");
+    values.extend(&password);
+    Configuration::with(&values, &env::current_dir()?)?.save()?;
+    service::enable()?;
+    // The service's own variables win over the saved settings, and would undo those of this launch.
+    if env_file::has_entries()? {
+        return Ok(format!(
+            "weft is a service on this host, but this router runs outside it: `systemctl start weft` hands it over to systemd, with the settings in {DEFAULT_ENV_FILE}"
+        ));
+    }
+    service::control("start", UNIT)?;
+    Ok(format!("weft is a service of systemd, and starts at boot; its settings are in {DEFAULT_CONFIG_PATH}"))
+}
+
+/// Returns the setting that gives the service this launch's password. That is the password itself, since its file may be
+/// a pipe or not outlast a reboot; but a `password-file` in the configuration file would win over it.
+fn saved_password(settings: &Settings, password: Option<&Password>) -> anyhow::Result<Option<Value>> {
+    let Some(password) = password else {
+        return Ok(None);
+    };
+    let origin = if settings.password_file.is_some() { "password-file" } else { "password" };
+    if settings.source(origin).is_some_and(service::is_saved) {
+        return Ok(None);
+    }
+    let (name, text) = match &settings.password_file {
+        Some(path) if ConfigFile::read()?.get(origin).is_some() => (origin, path.to_string_lossy()),
+        Some(_) | None => ("password", password.as_str().into()),
+    };
+    Ok(Some(Value::new(table::find(name)?, Source::Flag, &text)?))
+}
