@@ -38,6 +38,10 @@ pub(crate) enum Broken {
     ForgetfulElector,
     /// The removal of an object is not saved.
     NoTombstones,
+    /// A host names whoever asks to join.
+    NoNaming,
+    /// A restart lets each name admit another host.
+    NoUsedNames,
     /// A revocation ends no connection.
     NoDisconnect,
     /// Every host that can be active for a gateway becomes active.
@@ -111,7 +115,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 51] = [
+    pub(crate) const ALL: [Self; 53] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -128,6 +132,8 @@ impl Broken {
         Self::NoEpoch,
         Self::ForgetfulElector,
         Self::NoTombstones,
+        Self::NoNaming,
+        Self::NoUsedNames,
         Self::NoDisconnect,
         Self::NoRanks,
         Self::StaleLabels,
@@ -185,6 +191,8 @@ impl Broken {
             Self::NoEpoch => Rule::Epoch.label(),
             Self::ForgetfulElector => Rule::Votes.label(),
             Self::NoTombstones => "tombstones",
+            Self::NoNaming => "naming",
+            Self::NoUsedNames => "used-names",
             Self::NoDisconnect => "disconnect",
             Self::NoRanks => "ranks",
             Self::StaleLabels => "remote-labels",
@@ -243,6 +251,8 @@ impl Broken {
             Self::NoEpoch => "a takeover voids the grants of the peer that the electors have not seen",
             Self::ForgetfulElector => "an elector knows its votes after a restart",
             Self::NoTombstones => "a removal is saved like an object",
+            Self::NoNaming => "a host without the password is admitted only if root has named it",
+            Self::NoUsedNames => "a name admits one host, also after a restart",
             Self::NoDisconnect => "a revocation ends connections before it sends the password",
             Self::NoRanks => "a host leaves a gateway to a higher-ranked host",
             Self::StaleLabels => "policy rules are updated when labels change on other hosts",
@@ -301,6 +311,7 @@ impl Broken {
             // An unseen grant may also restore the dead peer's own ring entries.
             Self::NoEpoch => &["may both use", "still owns"],
             Self::NoTombstones => &["has returned"],
+            Self::NoNaming | Self::NoUsedNames => &["has learned"],
             Self::NoDisconnect => &["has received the new password"],
             Self::NoRanks => &["is active for the gateways"],
             Self::StaleLabels => &["wrong verdict"],
@@ -356,6 +367,7 @@ impl Broken {
             Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::UncountedContainers | Self::EarlyReplies => {
                 "objects"
             }
+            Self::NoNaming | Self::NoUsedNames => "pairing",
             Self::NoDisconnect => "revocation",
             Self::UnsignedObjects
             | Self::UnsignedTimes
@@ -391,6 +403,7 @@ impl Broken {
         match self {
             Self::NoBarrier => Some(weft_peer::Rule::Barrier),
             Self::NoTombstones => Some(weft_peer::Rule::Tombstones),
+            Self::NoUsedNames => Some(weft_peer::Rule::UsedNames),
             Self::NoDisconnect => Some(weft_peer::Rule::DisconnectFirst),
             Self::NoRanks => Some(weft_peer::Rule::Ranks),
             Self::StaleLabels => Some(weft_peer::Rule::RemoteLabels),

@@ -55,6 +55,7 @@ mod liveness;
 mod model;
 mod objects;
 mod operations;
+mod pairing;
 mod passwords;
 mod paths;
 mod peer;

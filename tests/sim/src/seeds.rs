@@ -173,16 +173,19 @@ pub(crate) const FAULTS: &[&str] = &[
 
 /// The kinds of [`World::count_event`] that must occur in a run of all stories.
 const EVENTS: &[&str] = &[
+    "addresses of hosts reused",
     "commands refused for the disk",
     "containers relabelled",
     "gateways applied",
     "gateways active in a partition",
+    "hosts booted days apart",
     "hosts launched with a revocation's password",
     "hosts revoked",
     "labels confirmed under a policy",
     "networks with certificates from the start",
     "objects applied unchanged",
     "objects removed",
+    "paired networks merged",
     "passwords added",
     "passwords removed",
     "passwords removed at the same moment",

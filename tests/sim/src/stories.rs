@@ -3,8 +3,8 @@
 use crate::broken::Broken;
 use crate::world::World;
 use crate::{
-    chaos, decisions, endpoints, ephemeral, floods, kubernetes, operations, paths, plans, reclaim, reuse, rogue,
-    stolen, year,
+    chaos, decisions, endpoints, ephemeral, floods, kubernetes, operations, pairing, paths, plans, reclaim, reuse,
+    rogue, stolen, year,
 };
 
 /// A kind of random scenario.
@@ -23,8 +23,9 @@ pub(crate) const STORIES: &[Story] = &[
     Story::new("flapping", 3, floods::flapping, "connections flap during floods"),
     Story::new("reclaim", 7, reclaim::reclaim, "peers die, or only seem to"),
     Story::new("decisions", 8, decisions::decisions, "electors are cut off at bad moments"),
-    Story::new("chaos", 11, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
+    Story::new("chaos", 9, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
     Story::new("objects", 7, operations::objects, "policies, services, gateways and labels change"),
+    Story::new("pairing", 3, pairing::pairing, "hosts without a password name each other, among strangers"),
     Story::new("rotation", 5, operations::rotation, "passwords are added and removed"),
     Story::new("revocation", 5, operations::revocation, "a host that knows the password is revoked"),
     Story::new("conversion", 5, operations::conversion, "a network with a password gets certificates"),
@@ -40,7 +41,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story::new("saturated", 2, paths::saturated::saturated, "bulk traffic fills the hosts' lines"),
     Story::new("rogue", 6, rogue::rogue, "a member forges, replays and withholds"),
     Story::new("stolen", 6, stolen::stolen, "a scoped host publishes and sends anything"),
-    Story::new("year", 9, year::year, "hosts and network keys come and go"),
+    Story::new("year", 8, year::year, "hosts and network keys come and go"),
     Story::new("kubernetes", 5, kubernetes::kubernetes, "nodes are deleted and recreated during partitions"),
     Story::new("ephemeral", 0, ephemeral::ephemeral, "ephemeral hosts come and go; an odd seed has a thousand"),
 ];
