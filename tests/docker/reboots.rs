@@ -25,6 +25,34 @@ fn nginx_reaches_the_right_one_of_five_backends_after_a_reboot_and_a_power_cut()
 }
 
 #[test]
+fn hosts_that_have_only_named_each_other_serve_a_container_by_name_before_and_after_a_reboot() {
+    let mut bed = Bed::up(2);
+    bed.sh("node01", "weft launch");
+    bed.sh(HOST, "weft launch node01");
+    bed.sh("node01", &format!("weft connect {HOST}"));
+    bed.on_all(wait_for_weft_network);
+    let serve = "echo hello >/tmp/index.html; exec httpd -f -h /tmp";
+    bed.sh(HOST, &format!("docker run -d --name web --restart always --net weft busybox sh -c '{serve}'"));
+    let wait_for_page = |bed: &Bed| {
+        eventually("the page is served by name", COMMAND_TIMEOUT, || {
+            let read = bed.on("node01", &["sh", "-c", "docker run --rm --net weft busybox wget -T 2 -qO- http://web"]);
+            ensure(read.stdout == "hello\n", format!("{read:?}"))
+        });
+    };
+    wait_for_page(&bed);
+
+    for host in ["node01", HOST] {
+        bed.power_off(host);
+    }
+    for host in ["node01", HOST] {
+        bed.power_on(host);
+        bed.sh(host, "weft launch");
+        bed.start_docker_within(host, COMMAND_TIMEOUT);
+    }
+    wait_for_page(&bed);
+}
+
+#[test]
 fn containers_that_a_user_starts_together_after_a_reboot_never_swap_their_addresses() {
     let mut bed = hosts(2);
     let names = BACKENDS.join(" ");

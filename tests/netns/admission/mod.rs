@@ -6,6 +6,7 @@ mod fleet;
 pub(crate) mod joining;
 mod missed_hosts;
 mod network_key;
+mod pairing;
 mod passwords;
 mod refusals;
 mod revocation;
