@@ -162,7 +162,7 @@ impl Peer {
         self.endpoints(now).maintain();
         self.derived.quarantines.expire(now.instant);
         if let Some(pairing) = &mut self.pairing {
-            pairing.maintain(&mut self.mesh, now.instant);
+            pairing.maintain(&mut self.mesh, now);
         }
         self.trust.drop_void_objects(&mut self.objects, &self.mesh, now.instant);
         if self.outbox.disk.failure().is_none() {

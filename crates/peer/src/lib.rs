@@ -274,7 +274,7 @@ impl Peer {
         let sections = &state.sections;
         let at = now.instant;
         let passwords = Passwords::new(state, password.as_ref());
-        let pairing = Pairing::new(state, password.is_some(), at);
+        let pairing = Pairing::new(state, password.is_some());
         let psks = match (&sections.trust, &pairing) {
             (Some(trust), _) => trust::psks(trust),
             (None, Some(pairing)) => pairing.keys(),
@@ -355,7 +355,7 @@ impl Peer {
             && start.had_no_password
             && start.state.sections.pairing.is_none()
         {
-            pairing.close(&start.state, &mut peer.mesh);
+            pairing.close(&start.state, &mut peer.mesh, now);
         }
         peer.derive(now);
         peer.handle_mesh_events(now);

@@ -22,6 +22,7 @@ use weft_router::{Psk, Reason};
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
+use crate::Now;
 use crate::counted::Counted;
 use crate::host_message::{PASSWORDS, header};
 use crate::mesh::Mesh;
@@ -31,7 +32,7 @@ use crate::warning::{MAX_NAMED, Warning};
 
 /// The most passwords that are kept; those with the lowest keys stay. A handshake is tried with each.
 const MAX_PASSWORDS: usize = 8;
-/// The time for which the status lists what a network had when it closed, and for which a run recognises former hosts
+/// The time for which the status lists what a network had when it closed, and for which former hosts are recognised
 /// by their addresses.
 const CLOSING_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The most hosts and objects that the review names, which keeps it readable.
@@ -42,25 +43,24 @@ const MAX_REVIEWED: usize = 64;
 pub(crate) struct Pairing {
     /// The keys of the passwords, hex; none until this host has met another.
     passwords: Counted<BTreeSet<String>>,
-    /// True if this run has closed an open network, until the review is over.
-    is_reviewing: bool,
-    started: Instant,
+    /// The time at which this host has closed an open network, in Unix seconds, until the [`CLOSING_TIME`] is over.
+    closed: Counted<Option<u64>>,
 }
 
 impl Pairing {
     /// Restores the passwords of the last run; `None` if this host is given a password, or has a certificate and is
     /// not in a conversion that began with pairing.
-    pub(crate) fn new(state: &State, is_given_password: bool, now: Instant) -> Option<Self> {
+    pub(crate) fn new(state: &State, is_given_password: bool) -> Option<Self> {
         let saved = state.sections.pairing.as_ref();
         if is_given_password || state.sections.trust.is_some() && saved.is_none() {
             return None;
         }
         let passwords = saved.iter().flat_map(|saved| saved.passwords.clone()).collect();
-        Some(Self { passwords: Counted::new(passwords), is_reviewing: false, started: now })
+        Some(Self { passwords: Counted::new(passwords), closed: Counted::new(saved.and_then(|saved| saved.closed)) })
     }
 
     /// Closes a network that was open in the last run: it keeps the hosts that it knows, and its targets admit no other.
-    pub(crate) fn close(&mut self, state: &State, mesh: &mut Mesh) {
+    pub(crate) fn close(&mut self, state: &State, mesh: &mut Mesh, now: Now) {
         let mut hosts = mesh.other_hosts();
         hosts.extend(mesh.router.own_links().into_keys());
         hosts.extend(state.known_hosts.iter().filter(|(_, host)| !host.is_removed).map(|(name, _)| *name));
@@ -70,13 +70,13 @@ impl Pairing {
             names: names.map(|name| (name, Naming::Spent)).collect(),
             former: hosts.into_iter().map(|host| (host, unseen(host, &state.known_hosts))).collect(),
         });
-        self.is_reviewing = true;
+        *self.closed = Some(now.unix_seconds());
     }
 
     /// Ends what lasts only for a while after a network has closed. Call every few seconds.
-    pub(crate) fn maintain(&mut self, mesh: &mut Mesh, now: Instant) {
-        if now >= self.started + CLOSING_TIME {
-            self.is_reviewing = false;
+    pub(crate) fn maintain(&mut self, mesh: &mut Mesh, now: Now) {
+        if self.closed.is_some_and(|closed| now.unix_seconds().abs_diff(closed) >= CLOSING_TIME.as_secs()) {
+            *self.closed = None;
             mesh.router.forget_former_addresses();
         }
     }
@@ -126,12 +126,16 @@ impl Pairing {
 
     /// Returns the section of the state file.
     pub(crate) fn saved(&self, mesh: &Mesh) -> PairingState {
-        PairingState { passwords: self.passwords.iter().cloned().collect(), hosts: mesh.router.acquaintances().clone() }
+        PairingState {
+            passwords: self.passwords.iter().cloned().collect(),
+            hosts: mesh.router.acquaintances().clone(),
+            closed: *self.closed,
+        }
     }
 
-    /// Counts the changes of the passwords.
+    /// Counts the changes of what this type saves.
     pub(crate) fn changes(&self) -> u64 {
-        self.passwords.changes()
+        self.passwords.changes() + self.closed.changes()
     }
 
     /// Returns the warnings about hosts that are still open or wait to join, and the review of a network that has closed.
@@ -141,7 +145,7 @@ impl Pairing {
         if !open.is_empty() {
             warnings.push(Warning::OpenHosts { hosts: open });
         }
-        if self.is_reviewing {
+        if self.closed.is_some() {
             let hosts =
                 mesh.display_names(mesh.other_hosts().into_iter()).into_iter().map(|host| format!("host {host}"));
             let objects = objects.of_operators().into_iter().map(|(kind, id)| format!("{kind} {id}"));

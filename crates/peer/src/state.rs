@@ -179,6 +179,9 @@ pub struct PairingState {
     pub passwords: Vec<String>,
     /// The hosts that need no password.
     pub hosts: Acquaintances,
+    /// The time at which this host has closed an open network, in Unix seconds; it is kept for a day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed: Option<u64>,
 }
 
 /// A password of the network, in the form of the state file.

@@ -138,7 +138,7 @@ mod timed {
         assert!(lab.exec("host1", &["weft", "invite"]).failure(1).contains("still admit anybody"));
         lab.sh("host2", "weft restart");
         lab.sh("host3", "weft restart");
-        assert!(!lab.sh("host1", "weft restart 2>&1").contains("leftover"), "the review is shown once");
+        assert!(lab.sh("host1", "weft restart; weft status").contains("leftover"), "the review outlasts a restart");
         stop_without_failures(pings);
         let sent = stream.end();
         assert_eq!(sink.wait(), sent);
