@@ -229,7 +229,9 @@ impl Reason {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have their remedy in their text, or none")]
     fn remedy(&self, context: RemedyContext) -> Option<String> {
         if self.refusal() == Some(RefusalReason::PasswordOnOneSide) {
-            let remedy = if context.has_password {
+            let remedy = if context.has_certificate {
+                "this network admits only invited hosts: run `weft invite`, and its line on the other host"
+            } else if context.has_password {
                 "this host has one and the other has none"
             } else {
                 "this host has none and the other has one, or wants a line from `weft invite`"

@@ -41,8 +41,10 @@ impl Router {
         }
     }
 
-    /// Admits nobody without a password from now on; existing connections stay.
-    pub fn stop_pairing(&mut self) {
+    /// Admits nobody without a password from now on; existing connections stay. The targets are dialled again, since
+    /// their refusals advise a `weft connect` that no longer helps.
+    pub fn stop_pairing(&mut self, now: Instant) {
+        self.targets.hurry(|_| true, now);
         Arc::make_mut(&mut self.credentials).pairs = false;
         self.acquaintances = Acquaintances::default();
     }

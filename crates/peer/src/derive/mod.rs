@@ -281,7 +281,7 @@ impl Peer {
         self.config.mesh.password |= self.objects.trust.is_some();
         self.trust.apply(&mut self.objects, &mut self.mesh, &self.config, now.instant);
         if self.trust.is_enforced() && self.pairing.take().is_some() {
-            self.mesh.router.stop_pairing();
+            self.mesh.router.stop_pairing(now.instant);
         }
     }
 
