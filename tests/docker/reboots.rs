@@ -35,7 +35,8 @@ fn hosts_that_have_only_named_each_other_serve_a_container_by_name_before_and_af
     bed.sh(HOST, &format!("docker run -d --name web --restart always --net weft busybox sh -c '{serve}'"));
     let wait_for_page = |bed: &Bed| {
         eventually("the page is served by name", COMMAND_TIMEOUT, || {
-            let read = bed.on("node01", &["sh", "-c", "docker run --rm --net weft busybox wget -T 2 -qO- http://web"]);
+            let read =
+                bed.on("node01", &["sh", "-c", "docker run --rm --net weft busybox timeout 5 wget -qO- http://web"]);
             ensure(read.stdout == "hello\n", format!("{read:?}"))
         });
     };
