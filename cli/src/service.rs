@@ -3,6 +3,7 @@
 use std::env;
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -193,5 +194,11 @@ pub(crate) fn enabled_state(unit: &str) -> String {
 
 /// Runs `systemctl` and returns its output, regardless of its exit status.
 pub(crate) fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
-    Command::new("systemctl").args(arguments).stdin(Stdio::null()).output().context("cannot run systemctl")
+    // With its own process group, it completes its step after a Ctrl-C.
+    Command::new("systemctl")
+        .args(arguments)
+        .stdin(Stdio::null())
+        .process_group(0)
+        .output()
+        .context("cannot run systemctl")
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use signal_hook::consts::{SIGHUP, SIGINT};
 use signal_hook::flag;
 use weft_linux::system::process::{TERMINATION_SIGNALS, set_termination_blocked};
 
@@ -48,4 +49,12 @@ impl Termination {
         set_termination_blocked(true)?;
         Ok(!self.was_requested.load(Ordering::SeqCst))
     }
+}
+
+/// Lets this process outlive a Ctrl-C and the end of its terminal. The programs that it runs do not inherit that.
+///
+/// # Errors
+/// Signals cannot be received.
+pub fn ignore_interruptions() -> io::Result<()> {
+    [SIGINT, SIGHUP].into_iter().try_for_each(|signal| flag::register(signal, Arc::default()).map(drop))
 }

@@ -131,10 +131,14 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     let Err(error) = done else {
         return exit::OK.into();
     };
+    if error.is::<AlreadyRunning>() {
+        fail(global.json, &with_causes(&error));
+        return exit::ALREADY_RUNNING.into();
+    }
     let text = variables.with_origins(&with_causes(&error));
     let text = EnvFileRecord::inherited().locate(&text).unwrap_or(text);
     fail(global.json, &text);
-    ExitCode::from(if error.is::<AlreadyRunning>() { exit::ALREADY_RUNNING } else { exit::ERROR })
+    exit::ERROR.into()
 }
 
 /// Prints the error with which the program ends.

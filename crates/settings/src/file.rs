@@ -127,6 +127,13 @@ pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> an
             [item] => Value::from(item.as_str()),
             _ => Value::from(items),
         };
+        // A password file would win over a newer password, and an older password should not stay on the disk.
+        let rival = match definition.name {
+            "password" => file.settings.get("password-file"),
+            "password-file" => file.settings.get("password"),
+            _ => None,
+        };
+        lines.retain(|number, _| rival.is_none_or(|rival| !rival.lines.contains(number)));
         let line = format!("{} = {written}{SAVED_MARK}", definition.name);
         match file.settings.get(definition.name) {
             Some(old) => {
@@ -147,7 +154,7 @@ pub fn without_saved_values(text: &str) -> String {
 }
 
 /// The end of each line that [`with_values`] writes.
-const SAVED_MARK: &str = "  # until `weft reset`";
+const SAVED_MARK: &str = "  # saved by weft; `weft reset` deletes it";
 
 /// Returns the number of the line that has this byte of the text.
 fn line_at(text: &str, offset: usize) -> usize {
@@ -205,8 +212,18 @@ mod tests {
     }
 
     #[test]
+    fn a_password_and_a_password_file_replace_each_other() {
+        let save = |text: &str, name| with_values(text, &[&value(name, "new")], Path::new("/")).unwrap();
+        let text = save("password-file = \"/old\"", "password");
+        assert_eq!(text.replace(SAVED_MARK, ""), "password = \"new\"\n");
+        assert_eq!(save(&text, "password-file").replace(SAVED_MARK, ""), "password-file = \"/new\"\n");
+    }
+
+    #[test]
     fn a_saved_password_is_read_back_as_it_was() {
-        for password in ["plain", r#""quoted" \ # and 'more'"#, "größer\ttab", "ends  # until `weft reset`"] {
+        for password in
+            ["plain", r#""quoted" \ # and 'more'"#, "größer\ttab", "ends  # saved by weft; `weft reset` deletes it"]
+        {
             let saved = value("password", password);
             let text = with_values("", &[&saved], Path::new("/")).unwrap();
             let file = ConfigFile::parse(Path::new("weft.toml"), &text).unwrap();

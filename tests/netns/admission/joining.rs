@@ -214,11 +214,26 @@ fn a_launch_with_a_password_comes_back_as_a_service_until_a_reset_deletes_what_i
     let password = PASSWORD.strip_prefix("WEFT_PASSWORD=").unwrap();
     sh("host2", &format!("echo {password} | weft launch --password-file /dev/stdin host1"));
     assert_eq!(sh("host2", "[ -e /run/enabled ] && stat -c %a /etc/weft/weft.toml"), "600\n");
+    let said = sh("host2", "weft stop; weft launch 2>&1");
+    assert!(said.contains("this launch has taken: ") && said.contains("dns-ttl"), "{said}");
+    // A file in /etc is read again at each start.
+    sh("host2", "weft stop; echo a-mistyped-password >/etc/weft/secret; weft launch --password-file /etc/weft/secret");
+    sh("host2", &format!("echo {password} >/etc/weft/secret"));
 
     sh("host2", "weft stop; systemctl start weft");
     wait_for_output(&lab, "host1", "weft host list", "mine");
     wait_until_healthy(&lab, "host1");
     assert_eq!(sh("host2", "weft reset && [ ! -e /run/enabled ] && cat /etc/weft/weft.toml"), "nickname = \"mine\"\n");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_launch_that_is_interrupted_once_its_router_exists_still_sets_up_the_service() {
+    let lab = lab_with_systemd("launch-interrupted");
+    // A shell starts its background jobs with the interrupt ignored.
+    let script = "env --default-signal=INT weft launch host2 & until [ -e /run/weft/weft.pid ]; do sleep 0.01; done
+        kill -INT $!; wait $!; [ -e /run/enabled ] && [ -e /run/started ]";
+    lab.sh("host1", &format!("{WITH_SYSTEMD}; {script}"));
 }
 
 #[test]

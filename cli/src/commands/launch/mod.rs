@@ -21,7 +21,7 @@ use weft_daemon::handover::standby;
 use weft_daemon::kubernetes;
 use weft_daemon::process::crash;
 use weft_daemon::process::program::{PASSWORD, hide_password, start_over};
-use weft_daemon::process::termination::Termination;
+use weft_daemon::process::termination::{self, Termination};
 use weft_daemon::startup::{self, AlreadyRunning, Launch};
 use weft_daemon::state::{self, Launched};
 use weft_linux::system::executor::block_on;
@@ -125,11 +125,22 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     for warning in &warnings {
         print_note(warning);
     }
+    let becomes_service = boot::is_wanted(global, settings);
+    if becomes_service {
+        // An interruption would leave a router that works, but only until the next boot.
+        termination::ignore_interruptions()?;
+    }
     let report = background::start(&global.socket, settings, password)?;
     let _ = block_on(DockerSockets::expected(settings, &global.socket).network());
+    let service_note = becomes_service.then(|| boot::hand_over(settings, password));
     print_started(global, settings, is_certified, report)?;
     greeting::greet(global, password.is_some());
-    boot::arrange(global, settings, password, last.is_none());
+    let mut output = Output::new(global.json);
+    match service_note {
+        Some(note) => output.note(&note),
+        None if last.is_none() && !boot::is_left_to_caller(settings) => crate::service::note_manual_start(&mut output),
+        None => {}
+    }
     Ok(())
 }
 
