@@ -14,7 +14,8 @@ type Observed = BTreeMap<&'static str, String>;
 
 #[test]
 fn move_and_back_are_completed_after_a_kill_at_any_action() {
-    let cluster = Cluster::launch("");
+    // Without a password, the first host would have to name the other again after each way back.
+    let cluster = Cluster::launch("--password a-password-for-the-lan");
     let bed = &cluster.bed;
     cluster.migrate("node01", "start");
     let kills = interrupt_each_action(bed, "node02", &[Step::Interrupted("move node01"), Step::Interrupted("back")]);

@@ -92,6 +92,16 @@ impl Cluster {
         self.bed.sh(host, &format!("{CNI_DIR} weft migrate {words} 2>&1"))
     }
 
+    /// Moves a host that has gone back, and thus has a new key: it stays with Weave Net until node01 has named it again.
+    #[track_caller]
+    fn move_once_named(&self, host: &str) {
+        let said = self.bed.on(host, &["env", CNI_DIR, "weft", "migrate", "move", "node01"]).any_failure();
+        assert_eq!(self.bed.sh(host, WEAVE_RUNS), "true always\n");
+        let (_, advice) = said.split_once(", run `").expect(&said);
+        self.bed.sh("node01", advice.split('`').next().unwrap());
+        self.migrate(host, "move node01");
+    }
+
     /// Waits until every host's long-lived TCP connection and its repeated name lookup have made progress.
     #[track_caller]
     fn wait_for_traffic(&self) {
@@ -381,7 +391,7 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     cluster.wait_for_traffic();
     cluster.wait_for_original_names("node03");
 
-    cluster.migrate("node03", "move node01");
+    cluster.move_once_named("node03");
     cluster.migrate("node01", "finish");
     cluster.assert_migrated();
     cluster.start_and_remove_containers("node01", "node03");
@@ -391,6 +401,6 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     cluster.migrate("node03", "back");
     let plan = cluster.migrate("node03", "move node01 --dry-run");
     assert!(plan.contains("app3") && !plan.contains("`finish`"), "{plan}");
-    cluster.migrate("node03", "move node01");
+    cluster.move_once_named("node03");
     cluster.assert_migrated();
 }

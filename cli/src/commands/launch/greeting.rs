@@ -40,11 +40,7 @@ pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<St
 /// then dials back.
 async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) -> Called<WithCodes<Report>> {
     let report = wait_for_report(client, FIRST_CONNECTION_TIMEOUT, &condition).await?;
-    let diagnoses = report.codes.iter().flat_map(|codes| &codes.targets);
-    let refusing: Vec<String> = (report.router.targets.iter().zip(diagnoses))
-        .filter(|(_, diagnosis)| diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.exact() == Code::NotNamed))
-        .map(|(target, _)| target.clone())
-        .collect();
+    let refusing = not_naming(&report);
     if refusing.is_empty() {
         return Ok(report);
     }
@@ -53,6 +49,15 @@ async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) 
         targets.all(|target| target.connected) && condition(router)
     })
     .await
+}
+
+/// Returns the targets that refuse this host because they have not named it.
+pub(crate) fn not_naming(report: &WithCodes<Report>) -> Vec<String> {
+    let diagnoses = report.codes.iter().flat_map(|codes| &codes.targets);
+    (report.router.targets.iter().zip(diagnoses))
+        .filter(|(_, diagnosis)| diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.exact() == Code::NotNamed))
+        .map(|(target, _)| target.clone())
+        .collect()
 }
 
 /// Returns whether a target is among `named`, ignoring case, brackets and a trailing dot.

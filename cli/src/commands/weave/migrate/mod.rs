@@ -270,7 +270,14 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
 
 async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: WeaveSnapshot) -> CommandResult {
     let docker = open_docker().await.map_err(with_advice)?;
-    let moved = take_over::run(caller, &docker, record, snapshot).await.map_err(with_advice)?;
+    let moved = match take_over::run(caller, &docker, record, snapshot).await {
+        // The containers would be cut off until somebody acts on the first host.
+        Err(refusal) if refusal.is::<take_over::NotNamed>() => {
+            move_back(caller, false).await?;
+            bail!("this host has not moved, since it was {refusal}. Then run this command again");
+        }
+        moved => moved.map_err(with_advice)?,
+    };
     ensure!(
         moved.faults.is_empty(),
         "weft runs, but it has not taken everything over: {}. Mend that, and run this command again",

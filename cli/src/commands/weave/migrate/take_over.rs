@@ -29,7 +29,7 @@ use super::settings::Settings;
 use super::snapshot::WeaveSnapshot;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
 use crate::caller::Caller;
-use crate::commands::launch::greeting::wait_for_report;
+use crate::commands::launch::greeting::{is_named, not_naming, wait_for_report};
 use crate::commands::weave::programs;
 use crate::commands::weave::setup::set_up_docker;
 use crate::with_causes;
@@ -42,6 +42,14 @@ pub(super) const WEAVE_PORT_PREFIX: &str = "vethw";
 const WEAVE_STOP_TIMEOUT_SECS: i32 = 1;
 /// The time that weft may take to connect to another host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time that the first host may take to dial back, if it has named this one.
+const NAMING_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The refusal of a first host without a password that has not named this host, or has done so before it went back.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NotNamed(String);
 
 /// The result of a move.
 #[derive(Debug, Default)]
@@ -108,9 +116,12 @@ pub(super) async fn run(
 
     output.note("moving the containers' ports and names");
     connect(client, snapshot.first_host.as_slice(), false).await?;
-    let (plugged, refused) = tokio::join!(plug_in(client, &links), names::register(client, &snapshot.residents.names));
-    plugged?;
-    faults.extend(refused?);
+    let ((), refused, ()) = tokio::try_join!(
+        plug_in(client, &links),
+        async { Ok(names::register(client, &snapshot.residents.names).await?) },
+        ensure_named(client, is_first_host),
+    )?;
+    faults.extend(refused);
 
     output.note("taking over this host's part of the range");
     if !is_first_host && !addresses::acquire(client, &snapshot.blocks).await {
@@ -218,6 +229,16 @@ async fn expose_again(client: &Client, record: &Record) -> anyhow::Result<()> {
         expose(client, &[AddressSpec::Exact(*cidr)], None, masquerade).await?;
     }
     Ok(())
+}
+
+/// Fails with [`NotNamed`] if the first host does not admit this one.
+async fn ensure_named(client: &Client, is_first_host: bool) -> anyhow::Result<()> {
+    let report = wait_for_report(client, NAMING_TIMEOUT, |router| is_first_host || is_connected(router)).await?;
+    let refusing = not_naming(&report);
+    match report.router.target_status.iter().find(|target| is_named(target, &refusing)) {
+        Some(target) if !is_first_host && !is_connected(&report.router) => Err(NotNamed(target.info.clone()).into()),
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn is_connected(router: &Router) -> bool {
