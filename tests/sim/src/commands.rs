@@ -110,6 +110,8 @@ impl World {
             }
             (Request::Drain, ReplyData::Findings(behind)) => assert!(behind.is_empty(), "a drain fails on {behind:?}"),
             (Request::Other, ReplyData::Address(cidr)) => self.model.last_reserved = Some(cidr),
+            #[cfg(test)]
+            (Request::Other, ReplyData::Survey(survey, _)) => self.model.last_survey = Some(survey),
             (Request::Name(_) | Request::Other, _) => {}
             (request, answer) => panic!("{answer:?} is no answer to {request:?}"),
         }

@@ -12,7 +12,7 @@
 //!   their results.
 //! * The *stories*, which are random scenarios generated from a seed: `stories` has the table of all. `broken` runs
 //!   them with a rule switched off, and `seeds` runs many seeds and counts the results.
-//! * Fixed scenarios, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `declared` and `pools`.
+//! * Fixed scenarios, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `declared`, `pools` and `operator`.
 //!
 //! Hosts and containers are identified by their indices, which are called `n` and `c` throughout.
 //!
@@ -55,6 +55,8 @@ mod liveness;
 mod model;
 mod objects;
 mod operations;
+#[cfg(test)]
+mod operator;
 mod pairing;
 mod passwords;
 mod paths;

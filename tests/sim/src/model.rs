@@ -33,6 +33,9 @@ const RIVAL_RINGS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Model {
     /// The address that was last reserved for a service or gateway.
     pub(crate) last_reserved: Option<weft_api::Cidr>,
+    /// The answer to the latest survey.
+    #[cfg(test)]
+    pub(crate) last_survey: Option<weft_api::codes::SurveyWithCodes>,
     /// The number of comparisons with the model so far.
     pub(crate) checks: Cell<u64>,
     pub(crate) containers: Vec<Container>,

@@ -39,6 +39,8 @@ pub(crate) struct Settings {
     pub(crate) network: usize,
     /// The address pools, the default one first.
     pub(crate) pools: Vec<Subnet>,
+    /// The subnets of the services and gateways that name no address and have no containers.
+    pub(crate) default_subnets: Vec<Subnet>,
     pub(crate) init: BootstrapMode,
     pub(crate) conn_limit: usize,
     pub(crate) discovery: bool,
@@ -135,6 +137,7 @@ impl Settings {
             psk: Some(Psk::from_bytes([1; 32].into())),
             network: 0,
             pools: vec!["10.32.0.0/24".parse().unwrap()],
+            default_subnets: Vec::new(),
             init: BootstrapMode::Consensus(None),
             conn_limit: 0,
             discovery: true,
@@ -237,7 +240,7 @@ impl Peer {
             },
             ipam: IpamConfig {
                 pools: settings.pools.clone(),
-                default_subnets: Vec::new(),
+                default_subnets: settings.default_subnets.clone(),
                 init: settings.init.clone(),
                 shared: false,
                 times: settings.times,
