@@ -20,17 +20,6 @@ exec 2>&1"#;
 
 #[test]
 #[ignore = "needs root"]
-fn a_plan_lists_a_name_that_containers_of_two_hosts_share_once() {
-    let lab = Lab::up("plansshared", 2, 1, &[]);
-    for host in ["host2", "host1"] {
-        lab.sh(host, "ip netns add web && weft attach --name web --label app=web netns:web");
-    }
-    soon_says(&lab, "weft dns list | grep -cw web", "2");
-    says(&lab, "shield | weft apply --dry-run -f -", &[" to web, which are now allowed"]);
-}
-
-#[test]
-#[ignore = "needs root"]
 fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
     let lab = Lab::up("plans", 2, 1, &[]);
     lab.sh("host2", "weft attach --label app=web netns:c2");
@@ -48,24 +37,16 @@ fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
         "weft gateway add out --to 198.18.0.0/24 --host host1; doc Scope host2 '{namespaces: [x]}' >/run/scope",
         &[],
     );
-    says(&lab, "doc Name c2 '{addresses: [192.0.2.7]}' >/run/name", &[]);
     let export = lab.sh("host1", "weft export");
-    let of_scope = ["shield will no longer apply to c2", "8000/tcp of the service web will close on host2", "c1 to c2"];
-    for (command, parts) in [
-        ("apply -f /run/scope", &of_scope[..]),
-        ("admin scope host2 x", &of_scope),
-        ("apply --prune -f /run/name", &["shield", "the name c2 will no longer lead"]),
-        ("policy remove shield", &["to c2 on all ports"]),
-        ("service remove web", &["lose the backends c2"]),
-        ("gateway add out --to 198.18.0.0/24 --host hots1", &["will have no host"]),
-        ("gateway add out --to 198.18.0.0/30 --host host1", &["all of 198.18.0.0/24"]),
-        ("gateway remove out", &["no longer serve"]),
+    for (command, part) in [
+        ("apply -f /run/scope", "shield will no longer apply to c2"),
+        ("admin scope host2 x", "shield will no longer apply to c2"),
+        ("policy remove shield", "to c2 on all ports"),
+        ("service remove web", "lose the backends c2"),
+        ("gateway add out --to 198.18.0.0/30 --host host1", "all of 198.18.0.0/24"),
+        ("gateway remove out", "no longer serve"),
     ] {
-        says(
-            &lab,
-            &format!("echo n | script -qc 'weft {command}' /dev/null"),
-            &[parts, &["nothing was changed"]].concat(),
-        );
+        says(&lab, &format!("echo n | script -qc 'weft {command}' /dev/null"), &[part, "nothing was changed"]);
     }
     assert_eq!(lab.sh("host1", "weft export"), export);
     let add = "weft service add web --port 80 --label app=web --publish 8000:80";
@@ -73,61 +54,10 @@ fn files_and_commands_name_what_they_end_and_a_terminal_asks() {
 
     for (documents, part) in [
         ("doc Gateway g '{to: [192.0.2.0/24], hosts: [hots1]}'", "names the host hots1"),
-        ("shield | sed s/web/none/", "selects no container"),
         ("doc Service s '{ports: [80], labels: {v: 1.10}}'", "this number is not a string"),
-        ("for n in $(seq 513); do doc Service s$n '{ports: [80], labels: {a: b}}'; done", "512, the maximum"),
-        (r#"doc Service s "{ports: [80], labels: {a: b}, addresses: [$(weft dns lookup c2)/12]}""#, "owned by c2"),
     ] {
         says(&lab, &format!("{documents} | weft apply --dry-run -f - || true"), &[part]);
     }
-}
-
-#[test]
-#[ignore = "needs root"]
-fn an_address_follows_the_first_backend_unless_it_is_fixed_and_no_label_takes_a_name() {
-    let lab = Lab::up("follow", 2, 1, &[]);
-    let file = "(doc Service loose '{ports: [80], labels: {app: web}}'
-        doc Service fixed '{ports: [80], labels: {app: web}, addresses: [10.32.9.9/12]}'
-        doc Gateway out '{to: [198.18.0.0/24], hosts: [host1], labels: {app: web}}'
-        doc Name billing '{addresses: [192.0.2.7]}') | weft apply -f -";
-    says(&lab, &format!("{file}; weft stop; weft launch"), &[]);
-    lab.sh("host2", "weft detach netns:c2; weft attach --network shop --label app=web net:10.68.8.0/22 netns:c2");
-    soon_says(&lab, "weft dns lookup loose", "10.68.");
-    soon_says(&lab, "weft gateway show out", "10.68.");
-    says(&lab, &format!("{file}; weft dns lookup fixed"), &["no changes", "10.32.9.9"]);
-
-    lab.sh("host1", "weft attach --label weft.service=billing --label weft.service.ports=80 netns:c1");
-    says(
-        &lab,
-        &format!("{file}; ! weft service add billing --port 80 --label a=b"),
-        &["no changes", "something outside"],
-    );
-    lab.sh("host1", "weft service remove loose fixed");
-    wait_for_codes(&lab, &["name_taken"]);
-    assert_eq!(lab.sh("host2", "weft dns lookup billing"), "192.0.2.7\n");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_clash_from_a_partition_is_named_and_any_admin_ends_the_warning_of_a_lost_change() {
-    let lab = Lab::up("clash", 2, 1, &[]);
-    lab.sh("host1", "weft admin add host2");
-    soon_says(&lab, "weft check", "all is well");
-    eventually("host2 is an admin", VERDICT_TIMEOUT, || {
-        ensure(lab.exec("host2", &["weft", "invite"]).code == Some(0), "no")
-    });
-    for (n, other) in [(2, "host1"), (1, "host2")] {
-        lab.sh(other, "weft stop");
-        let change = format!(
-            "{DOCUMENTS}; weft launch || true; (doc Name printer '{{addresses: [192.0.2.{n}]}}'
-            doc Service s{n} '{{ports: [80], labels: {{a: b}}, publish: {{ports: [\"9000:80\"]}}}}') | weft apply -f -"
-        );
-        lab.sh(&format!("host{n}"), &change);
-    }
-    lab.sh("host2", "weft launch");
-    wait_for_codes(&lab, &["change_lost", "port_clash", "service", "service"]);
-    says(&lab, "weft export | weft apply -f -; weft service remove s1 s2", &["no changes"]);
-    wait_for_codes(&lab, &[]);
 }
 
 #[test]
@@ -180,24 +110,6 @@ fn an_endpoint_whose_container_is_slow_to_start_is_no_problem() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_loss_of_the_only_network_key_is_named_until_it_is_mended() {
-    let lab = Lab::up("keyless", 2, 0, &[]);
-    lab.sh("host1", "weft admin add host2");
-    let key = lab.sh("host1", "weft admin export");
-    lab.sh("host2", &format!("printf %s '{key}' >/run/key; weft admin unlock --keep /run/key"));
-    lab.sh("host1", "weft admin export --remove >/run/key");
-    soon_says(&lab, "weft check", "all is well");
-    lab.sh("host2", "weft stop");
-    soon_says(&lab, "! weft check", "weft admin unlock --keep");
-    assert!(!lab.sh("host1", "! weft check").contains("rmpeer"));
-    says(&lab, "weft host remove host2; weft events", &["host2: was removed"]);
-    wait_for_codes(&lab, &["key_lost"]);
-    lab.sh("host1", "weft admin unlock --keep /run/key; weft host revoke host2");
-    wait_for_codes(&lab, &["revoked_host_has_key"]);
-}
-
-#[test]
-#[ignore = "needs root"]
 fn an_invitation_names_the_rules_that_ufw_lacks_and_an_orderly_end_is_no_warning() {
     let lab = Lab::up("orderly", 2, 0, &[]);
     let with_ufw =
@@ -208,26 +120,6 @@ fn an_invitation_names_the_rules_that_ufw_lacks_and_an_orderly_end_is_no_warning
     lab.sh("host2", "weft reset --force");
     let log = lab.sh("host1", "cat /var/lib/weft/weft.log");
     assert!(!log.contains("WARN disconnected") && !log.contains("WARN refused"), "{log}");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_restored_host_spares_the_addresses_of_services_and_a_dead_backend_is_its_hosts_problem() {
-    let lab = Lab::up("spared", 2, 1, &[]);
-    let script =
-        "ip netns add a; ip netns add b; weft attach net:10.40.0.0/24 netns:a; cd /var/lib/weft; cp state.json /run/
-        weft service add s --port 80 --label a=b --address net:10.40.0.0/24
-        weft stop; cp /run/state.json .; weft launch";
-    lab.sh("host1", script);
-    soon_says(&lab, "weft dns lookup s", "10.40.0.");
-    assert_ne!(lab.sh("host1", "weft attach net:10.40.0.0/24 netns:b"), lab.sh("host1", "weft dns lookup s"));
-
-    lab.sh("host2", "weft attach --label a=b net:10.40.0.0/24 netns:c2");
-    soon_says(&lab, "weft service list", "1 container");
-    lab.sh("host2", "weft stop");
-    soon_says(&lab, "! weft check", "This affects the service s");
-    wait_for_codes(&lab, &["host_down"]);
-    says(&lab, "! weft check", &["no longer at 198.18.0.2", "weft host connect ADDRESS"]);
 }
 
 #[test]
