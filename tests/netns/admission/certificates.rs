@@ -79,24 +79,6 @@ fn only_admins_change_objects_and_the_network_key_can_be_exported_and_recovered(
 
 #[test]
 #[ignore = "needs root"]
-fn a_revocation_holds_for_a_host_that_was_down() {
-    let lab = Lab::bare("uncertified", 3, 1);
-    launch_and_invite(&lab, 3);
-    lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
-    lab.crash("host2");
-    lab.sh("host1", "weft host revoke host3");
-    lab.sh("host2", "weft launch");
-    lab.wait_for_ping("c2", "c1", RECONNECT_TIMEOUT);
-    wait_for_output(&lab, "host2", "weft admin show", "host3");
-    lab.sh("host3", "weft stop; weft launch host1 host2");
-    wait_for_output(&lab, "host3", "weft debug connections", "was revoked");
-    lab.assert_blocked("c2", &lab.address("c3"));
-    let again = lab.exec("host3", &["sh", "-c", &invite(&lab, "host1", "")]);
-    assert!(again.failure(1).contains("weft reset"));
-}
-
-#[test]
-#[ignore = "needs root"]
 fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
     let lab = Lab::bare("tunnel", 3, 1);
     run(&mut lab.lab("cut", &["host2", "host3"])).success();

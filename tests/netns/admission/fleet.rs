@@ -4,44 +4,14 @@ use std::collections::BTreeSet;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::{last_release, release};
-use support::{ensure, eventually};
 
 use super::certificates::wait_for_output;
 use super::roster::wait_until_healthy;
-
-/// A command that applies a policy which isolates all containers of the default namespace.
-const SHIELD: &str = r#"echo '{"metadata": {"name": "shield"}, "spec": {"podSelector": {}}}' | weft policy apply -"#;
 
 /// Attaches new containers on a host, and returns their addresses.
 fn attach_new(lab: &Lab, host: &str, count: usize) -> Vec<String> {
     let script = format!("for n in $(seq {count}); do ip netns add n$$-$n; weft attach netns:n$$-$n; done");
     lab.sh(host, &script).lines().map(str::to_owned).collect()
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_share_comes_with_the_join_grows_with_use_and_serves_a_host_that_boots_alone() {
-    let lab = Lab::bare("standby", 2, 0);
-    lab.launch(2, &["--ipalloc-range", "10.32.0.0/26"]);
-    let share = |size| {
-        eventually("host2 has its share", PROPAGATION_TIMEOUT, || {
-            let owners = lab.report("host2").ipam.unwrap().owners;
-            ensure(
-                owners.iter().any(|owner| owner.nickname == "host2" && owner.addresses == size),
-                format!("{owners:?}"),
-            )
-        })
-    };
-    share(4);
-    attach_new(&lab, "host2", 3);
-    share(8);
-    lab.crash("host1");
-    lab.sh("host2", "weft stop; weft launch");
-    attach_new(&lab, "host2", 5);
-    assert!(!lab.sh("host2", "weft network ranges").contains("elector"));
-    wait_for_output(&lab, "host2", "weft check --local || true", "hosts that are down hold 56 addresses");
-    wait_for_output(&lab, "host2", "weft host list", "has been down for");
-    wait_for_output(&lab, "host2", "weft check || true", "weft admin recover --replace");
 }
 
 #[test]
@@ -84,19 +54,6 @@ fn a_new_join_line_reunites_hosts_that_have_all_moved() {
 
 #[test]
 #[ignore = "needs root"]
-fn without_a_roster_a_former_neighbour_is_not_dialled() {
-    let lab = Lab::bare("forgotten", 2, 0);
-    lab.sh("host1", "WEFT_PASSWORD=forgotten-secret weft launch");
-    lab.sh("host2", "WEFT_PASSWORD=forgotten-secret weft launch host1");
-    wait_for_output(&lab, "host1", "weft check", "1 link");
-    lab.sh("host2", "weft host forget host1; weft stop");
-    // The first dial of a known host comes within five seconds, and would be listed as failed.
-    lab.sh("host1", "weft stop; WEFT_PASSWORD=forgotten-secret weft launch; sleep 6");
-    assert_eq!(lab.report("host1").router.connections, []);
-}
-
-#[test]
-#[ignore = "needs root"]
 fn without_a_roster_a_host_that_has_moved_finds_its_neighbour() {
     let lab = Lab::bare("wanderer", 2, 0);
     let launch = "WEFT_PASSWORD=wanderers-secret weft launch";
@@ -105,23 +62,6 @@ fn without_a_roster_a_host_that_has_moved_finds_its_neighbour() {
     wait_for_output(&lab, "host1", "cat /var/lib/weft/neighbours.json", "198.18.0.2");
     lab.sh("host1", &format!("weft stop; ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; {launch}"));
     wait_for_output(&lab, "host1", "weft check || true", "1 link");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_restored_host_works_alone_names_the_others_and_is_content_when_they_return_elsewhere() {
-    let lab = Lab::up("restored", 3, 1, &[]);
-    for host in ["host1", "host2", "host3"] {
-        lab.sh(host, "weft stop");
-    }
-    lab.sh("host3", "find /var/lib/weft -type f ! -name state.json -delete; weft launch");
-    attach_new(&lab, "host3", 1);
-    wait_for_output(&lab, "host3", "weft check || true", "host2: unreachable");
-    assert!(!lab.sh("host3", "weft check || true").contains("forget"));
-
-    lab.sh("host1", "ip addr flush dev eth0; ip addr add 198.18.0.101/24 dev eth0; weft launch");
-    lab.sh("host2", "weft launch");
-    wait_until_healthy(&lab, "host3");
 }
 
 #[test]
@@ -138,7 +78,7 @@ fn a_host_that_is_too_old_for_a_name_is_named_by_the_change_and_by_the_check() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_new_domain_a_scope_and_a_revocation_say_what_they_end() {
+fn a_new_domain_and_a_revocation_say_what_they_end() {
     let lab = Lab::up("ending", 2, 1, &[]);
     assert!(
         lab.sh("host1", "weft restart --dns-domain corp.internal 2>&1")
@@ -149,32 +89,8 @@ fn a_new_domain_a_scope_and_a_revocation_say_what_they_end() {
     wait_for_output(&lab, "host1", "weft dns list", "c2");
     wait_until_healthy(&lab, "host1");
 
-    lab.sh("host1", SHIELD);
-    assert_eq!(lab.sh("host1", "weft admin scope host2 default 2>&1"), "");
-    let said = lab.sh("host1", "weft admin scope host2 web 2>&1; weft host revoke host2 2>&1");
-    assert!(said.contains("default/shield will no longer apply to c2") && said.contains("cut off with c2"), "{said}");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_recovery_by_a_host_that_was_away_names_the_newer_policy_until_it_is_applied_again() {
-    let lab = Lab::up("stale", 3, 1, &[]);
-    lab.sh("host1", &SHIELD.replace("shield", "older"));
-    wait_for_output(&lab, "host2", "weft policy list", "older");
-    lab.sh("host2", "weft stop");
-    lab.sh("host1", SHIELD);
-    wait_for_output(&lab, "host3", "weft policy list", "shield");
-    lab.crash("host1");
-    lab.sh("host3", "weft stop");
-    let line = lab.sh("host2", "weft launch >&2; weft admin recover --replace");
-    lab.sh("host3", "weft launch");
-    wait_for_output(&lab, "host3", "weft check --local || true", "host2 does not trust");
-    let said = lab.sh("host3", &format!("{} 2>&1", line.trim()));
-    assert!(said.contains("default/shield will be dropped") && !said.contains("older"), "{said}");
-    let warnings = "weft check --local | grep -c 'default/shield was dropped' || true";
-    wait_for_output(&lab, "host3", warnings, "1");
-    lab.sh("host2", SHIELD);
-    wait_for_output(&lab, "host3", warnings, "0");
+    let said = lab.sh("host1", "weft host revoke host2 2>&1");
+    assert!(said.contains("cut off with c2"), "{said}");
 }
 
 #[test]

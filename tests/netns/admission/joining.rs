@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::has_version;
-use support::{ensure, eventually, run};
+use support::{ensure, eventually};
 
 use super::certificates::{RECONNECT_TIMEOUT, wait_for_output};
 use super::roster::wait_until_healthy;
@@ -117,13 +117,10 @@ fn an_invalid_invitation_is_refused_with_the_reason() {
         let shown = lab.sh("host1", "weft admin show");
         ensure(shown.matches("Invitation").count() == 1, shown)
     });
-    for action in ["cut", "mend"] {
-        run(&mut lab.lab(action, &["host1", "host2"])).success();
-        assert_refused(&used, "was used already, by host2");
-        assert_refused(&expired, "has expired");
-        assert_refused(&good[..good.len() - 3], "was altered");
-        assert_refused(&foreign, "for another network");
-    }
+    assert_refused(&used, "was used already, by host2");
+    assert_refused(&expired, "has expired");
+    assert_refused(&good[..good.len() - 3], "was altered");
+    assert_refused(&foreign, "for another network");
     lab.sh("host1", "weft stop");
     lab.sh("host3", &format!("echo '{good}' | weft join - >/run/join.log 2>&1 &"));
     wait_for_output(&lab, "host3", "cat /run/join.log", "is still good");

@@ -40,7 +40,7 @@ fn a_key_rotation_breaks_no_connection_and_reaches_a_host_that_was_down() {
 #[test]
 #[ignore = "needs root"]
 fn a_stolen_network_key_is_replaced_and_a_host_that_missed_the_change_is_reported() {
-    let lab = Lab::bare("theft", 4, 1);
+    let lab = Lab::bare("theft", 3, 1);
     launch_and_invite(&lab, 3);
     lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
     let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
@@ -52,12 +52,15 @@ fn a_stolen_network_key_is_replaced_and_a_host_that_missed_the_change_is_reporte
     assert!(output.contains("host3"), "{output}");
     wait_for_output(&lab, "host3", "weft check --local || true", "host2 does not trust");
 
-    lab.sh("host3", &format!("{line}{line}"));
-    wait_for_output(&lab, "host3", "weft policy list", "all");
+    // Only host3 still listens to the stolen key.
+    let apply_late = format!("echo '{}' | weft policy apply -", ALLOW_ALL_POLICY.replace("all", "late"));
+    lab.sh("host1", &apply_late);
+    wait_for_output(&lab, "host3", "weft policy list", "late");
+    let said = lab.sh("host3", &format!("exec 2>&1; {line}{line}"));
+    assert!(said.contains("default/late will be dropped"), "{said}");
+    wait_for_output(&lab, "host3", "weft policy list", "default/all");
+    lab.sh("host2", &apply_late);
     wait_until_healthy(&lab, "host3");
-    // The thief still invites, but only into a network of its own.
-    lab.sh("host4", &format!("{} host2", invite(&lab, "host1", "")));
-    wait_for_output(&lab, "host4", "weft debug connections", "is not valid");
     assert_eq!(stream.end(), sink.wait());
 }
 

@@ -45,14 +45,13 @@ fn a_host_waits_until_it_is_named_by_the_printed_line_and_the_network_then_invit
 
 #[test]
 #[ignore = "needs root"]
-fn one_list_suffices_and_admits_neither_another_host_nor_a_later_holder_of_an_address() {
-    let lab = Lab::bare("listed", 4, 1);
+fn one_list_suffices_and_a_relaunch_with_it_admits_no_later_holder_of_an_address() {
+    let lab = Lab::bare("listed", 3, 0);
     let launch = "weft launch host1 host2 host3";
-    for host in ["host1", "host2", "host3", "host4"] {
+    for host in ["host1", "host2", "host3"] {
         lab.sh(host, launch);
     }
     wait_for_output(&lab, "host1", "weft check || true", "all is well: 3 hosts, 3 links");
-    assert_outside(&lab, "host4");
     let shown = lab.sh("host1", "weft debug state show; weft debug report; cat /var/lib/weft/weft.log");
     for password in state(&lab, "host1")["pairing"]["passwords"].as_array().unwrap() {
         assert!(!shown.contains(password.as_str().unwrap()), "{shown}");

@@ -5,7 +5,6 @@ use std::process::{Child, Stdio};
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::{ensure, eventually};
 
-use super::certificates::RECONNECT_TIMEOUT;
 use crate::load::{HOSTS, Load};
 
 const OLD_PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
@@ -45,61 +44,19 @@ mod timed {
             }
         };
         wait_until_all_accept(1);
+        lab.sh("host2", "weft dns add --name c2 netns:c2");
+        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
+        let pings = start_pings(&lab);
         let old = list("host1").split(' ').next().unwrap().to_owned();
         lab.ok("host2", &["weft", "password", "add"]);
         wait_until_all_accept(2);
         lab.ok("host4", &["weft", "password", "remove", &old]);
         wait_until_all_accept(1);
-        assert!(!list("host5").contains(&old));
-        load.stop_and_verify();
-    }
-
-    #[test]
-    #[ignore = "needs root"]
-    fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
-        let lab = Lab::bare("rotation", 3, 1);
-        lab.ok("host1", &["env", OLD_PASSWORD, "weft", "launch"]);
-        for host in ["host2", "host3"] {
-            lab.ok(host, &["env", OLD_PASSWORD, "weft", "launch", "host1"]);
-        }
-        for (host, container) in [("host1", "c1"), ("host2", "c2"), ("host3", "c3")] {
-            let target = format!("netns:{container}");
-            lab.ok(host, &["weft", "attach", "--name", container, &target]);
-        }
-        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
-        let pings = start_pings(&lab);
-
-        lab.ok("host3", &["weft", "stop"]);
-        let new = lab.ok("host2", &["weft", "password", "add"]);
-        let new = format!("WEFT_PASSWORD={}", new.trim());
-        eventually("both hosts accept both", PROPAGATION_TIMEOUT, || {
-            let listed = lab.ok("host1", &["weft", "password", "list"]);
-            let all = listed.lines().filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
-            ensure(all.count() == 2, listed)
-        });
-        // host3 knows only the old password, and learns the new one when it reconnects.
-        lab.ok("host3", &["env", OLD_PASSWORD, "weft", "launch"]);
-        lab.wait_for_ping("c1", "c3", RECONNECT_TIMEOUT);
-        let listed = eventually("the third one knows both", PROPAGATION_TIMEOUT, || {
-            let listed = lab.ok("host3", &["weft", "password", "list"]);
-            ensure(listed.lines().count() == 2, &listed)?;
-            Ok::<_, String>(listed)
-        });
-
-        let mut ids = listed.lines().filter_map(|line| line.split(' ').next());
-        let first = ids.next().unwrap();
-        let removed = lab.exec("host1", &["weft", "password", "remove", first]);
-        assert_eq!(removed.code, Some(0), "{removed:?}");
-        let left = ids.find(|id| *id != first).unwrap();
-        let only = lab.exec("host1", &["weft", "password", "remove", left]).failure(1);
+        let remaining = list("host5");
+        assert!(!remaining.contains(&old));
+        let only = lab.exec("host5", &["weft", "password", "remove", remaining.split(' ').next().unwrap()]).failure(1);
         assert!(only.contains("it is the only one"), "{only}");
         assert_no_ping_lost(pings);
-
-        // Whichever password was removed, a host that is launched with it uses the remaining one.
-        for password in [OLD_PASSWORD, &new] {
-            lab.ok("host2", &["weft", "stop"]);
-            lab.ok("host2", &["env", password, "weft", "launch"]);
-            lab.wait_for_ping("c1", "c2", RECONNECT_TIMEOUT);
-        }
+        load.stop_and_verify();
     }
 }

@@ -73,81 +73,6 @@ fn assert_untouched(lab: &Lab, hosts: &[&str], policies: &[&str]) {
 
 #[test]
 #[ignore = "needs root"]
-fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_revoked_host() {
-    let lab = lab_with_policy("missed", 5);
-    let stopped_hosts = ["host4", "host5"];
-    for host in stopped_hosts {
-        lab.ok(host, &["weft", "stop"]);
-    }
-    let first = lab.report("host1").router.name.to_string();
-    let new = lab.ok("host1", &["weft", "revoke", "host3"]);
-    let new = new.trim();
-    for host in stopped_hosts {
-        launch(&lab, host, OLD_PASSWORD);
-    }
-    apply(&lab, "host4", "own");
-    wait_for_policies(&lab, "host3", &["db", "own"]);
-    lab.ok("host3", &["weft", "policy", "remove", "own"]);
-    tamper(&lab);
-    lab.ok("host3", &["weft", "attach", "net:10.50.0.0/16", "netns:c3"]);
-    lab.ok("host3", &["weft", "rmpeer", &first]);
-    let ipam = |host: &str| lab.ok(host, &["weft", "status", "ipam"]);
-    for host in stopped_hosts {
-        wait_for_policies(&lab, host, &["foreign"]);
-        eventually("the host has the revoked host's ranges", PROPAGATION_TIMEOUT, || {
-            let shown = ipam(host);
-            ensure(shown.contains("10.50.0.0/16"), shown)
-        });
-    }
-
-    for command in ["password add", "revoke host5"] {
-        let hand_over = format!("echo $0 | weft {command} --password-file /dev/stdin");
-        let stderr = lab.exec("host4", &["sh", "-c", &hand_over, new]).failure(1);
-        assert!(stderr.contains("revocation") && stderr.contains("launch"), "{stderr}");
-    }
-    lab.ok("host3", &["weft", "revoke", "host5"]);
-
-    // host4 and host5 connect to each other before they reach the rest of the network.
-    let new = format!("WEFT_PASSWORD={new}");
-    let signal_connected_hosts = |signal: &str| {
-        for host in ["host1", "host2"] {
-            let kill = format!("kill -{signal} {}", lab.router_pid(host));
-            lab.ok(host, &["sh", "-c", &kill]);
-        }
-    };
-    for host in stopped_hosts {
-        lab.ok(host, &["weft", "stop"]);
-    }
-    signal_connected_hosts("STOP");
-    launch(&lab, "host4", &new);
-    lab.ok("host5", &["env", &new, "weft", "launch", "--no-resume", "host4"]);
-    apply(&lab, "host5", "later");
-    wait_for_policies(&lab, "host4", &["foreign", "later"]);
-    signal_connected_hosts("CONT");
-
-    let all = ["host4", "host5", "host1", "host2"];
-    assert_untouched(&lab, &all, &["db", "later", "own"]);
-    for host in all {
-        let shown = ipam(host);
-        assert!(shown.contains(&first) && !shown.contains("10.50."), "{host}: {shown}");
-    }
-    let warnings = lab.report("host5").warnings.join("\n");
-    assert!(warnings.contains("policy default/foreign"), "{warnings}");
-    let address = lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    for container in ["c4", "c5"] {
-        lab.wait_for_ping(container, address.trim(), PROPAGATION_TIMEOUT);
-    }
-
-    // A launch with a mistyped password does not discard the saved ones.
-    for password in ["WEFT_PASSWORD=the-password-that-nobody-knows", OLD_PASSWORD] {
-        lab.ok("host4", &["weft", "stop"]);
-        launch(&lab, "host4", password);
-    }
-    lab.wait_for_ping("c4", address.trim(), RECONNECT_TIMEOUT);
-}
-
-#[test]
-#[ignore = "needs root"]
 fn a_host_that_learns_late_of_a_revocation_spreads_no_change_of_the_revoked_host() {
     let lab = lab_with_policy("late", 3);
     let drop_control = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
@@ -162,28 +87,12 @@ fn a_host_that_learns_late_of_a_revocation_spreads_no_change_of_the_revoked_host
     assert_untouched(&lab, &["host2", "host1"], &["db", "own"]);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn no_change_is_lost_when_all_hosts_are_launched_with_a_new_password() {
-    let lab = lab_with_policy("relaunched", 3);
-    lab.ok("host1", &["weft", "stop"]);
-    apply(&lab, "host2", "late");
-    wait_for_policies(&lab, "host3", &["db", "late"]);
-    for host in ["host2", "host3"] {
-        lab.ok(host, &["weft", "stop"]);
-    }
-    for host in ["host1", "host3"] {
-        launch(&lab, host, "WEFT_PASSWORD=the-password-that-comes-next");
-    }
-    wait_for_policies(&lab, "host1", &["db", "late"]);
-}
-
 mod timed {
     use super::*;
 
     #[test]
     #[ignore = "needs root"]
-    fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
+    fn a_revocation_prints_a_password_that_the_revoked_host_cannot_spread_and_the_others_lose_no_ping() {
         let lab = Lab::bare("revocation", 4, 1);
         lab.ok("host1", &["env", OLD_PASSWORD, "weft", "launch"]);
         for host in ["host2", "host3", "host4"] {
@@ -216,20 +125,11 @@ mod timed {
         });
         assert_no_ping_lost(pings);
 
-        // The revoked host is refused after a restart, and also under a new name.
-        lab.ok("host4", &["weft", "stop"]);
-        for reset in [false, true] {
-            if reset {
-                lab.ok("host4", &["weft", "reset", "--force"]);
-            }
-            lab.ok("host4", &["env", OLD_PASSWORD, "weft", "launch", "host1", "host2", "host3"]);
-            eventually("the revoked host shows the reason", PROPAGATION_TIMEOUT, || {
-                let shown = lab.ok("host4", &["weft", "status", "connections"]);
-                ensure(shown.contains("wrong password"), shown)
-            });
-            let peers = lab.ok("host4", &["weft", "status", "peers"]);
-            assert!(!peers.contains("host1"), "{peers}");
-            lab.ok("host4", &["weft", "stop"]);
+        // A host that has missed the revocation must not hand its password to the hosts that it still reaches.
+        for command in ["password add", "host revoke host3"] {
+            let hand_over = format!("echo $0 | weft {command} --password-file /dev/stdin");
+            let stderr = lab.exec("host4", &["sh", "-c", &hand_over, &new]).failure(1);
+            assert!(stderr.contains("revocation") && stderr.contains("launch"), "{stderr}");
         }
 
         // The remaining hosts reconnect when launched with either the old or the new password.

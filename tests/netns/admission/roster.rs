@@ -30,6 +30,7 @@ fn a_removed_host_stays_listed_and_its_revocation_can_be_repeated_and_lifted() {
     launch_and_invite(&lab, 3);
     let id = open_invitation(&lab);
     lab.crash("host3");
+    wait_for_output(&lab, "host1", "weft host list", "has been down for");
     wait_for_output(&lab, "host1", "weft host remove host3 2>&1 || true", "is still valid");
     lab.sh("host1", "weft stop; weft launch");
     let expected = format!("host1 self admin yes -\nhost2 up member - {id}\nhost3 down member - {id}\n");
@@ -45,6 +46,8 @@ fn a_removed_host_stays_listed_and_its_revocation_can_be_repeated_and_lifted() {
     lab.sh("host3", "weft launch");
     wait_for_output(&lab, "host3", "weft debug connections", "was revoked");
     assert!(!lab.sh("host1", LIST_HOSTS).contains("host3"));
+    wait_for_output(&lab, "host2", "weft admin show | grep Revoked", "host3");
+    assert!(lab.exec("host3", &["sh", "-c", &invite(&lab, "host1", "")]).failure(1).contains("weft reset"));
 
     lab.sh("host1", "weft admin remove host2; weft admin remove host2; weft host revoke --undo host3");
     wait_for_output(&lab, "host2", "weft admin show | grep This", "member");

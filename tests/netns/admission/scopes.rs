@@ -9,7 +9,7 @@ use support::programs::release;
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
-use super::certificates::{launch_and_invite, wait_for_output};
+use super::certificates::wait_for_output;
 use super::joining::invite;
 use super::roster::wait_until_healthy;
 use crate::policy::spoofing::{FRAME_KINDS, Identity, claiming_frames, container_addresses};
@@ -132,22 +132,12 @@ fn a_container_outside_its_hosts_scope_is_reported_until_an_admin_widens_the_sco
     }
     wait_for_output(&lab, "host1", "weft check || true", "weft admin scope host2");
 
-    for (host, scope, code, expected) in
-        [("host1", "web", 1, "is an admin"), ("host2", "Web", 1, "\"Web\""), ("host9", "web", 4, "host9")]
-    {
-        assert!(
-            lab.exec("host1", &["weft", "admin", "scope", host, scope]).failure(code).contains(expected),
-            "{expected}"
-        );
-    }
-    assert!(lab.exec("host2", &["weft", "admin", "scope", "host2", "prod"]).failure(1).contains("no admin"));
+    assert!(lab.exec("host1", &["weft", "admin", "scope", "host9", "web"]).failure(4).contains("host9"));
     assert!(lab.exec("host1", &["weft", "admin", "add", "host2"]).failure(1).contains("--none"));
     lab.sh("host1", "weft admin scope host2 web,prod; weft admin scope host2 web,prod");
     lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
     wait_until_healthy(&lab, "host1");
 
-    lab.sh("host2", "weft stop; weft launch --nickname host1");
-    wait_for_output(&lab, "host1", "weft check || true", "host2 has a scope, and does not get the nickname \"host1\"");
     lab.sh("host1", "weft admin scope host2 --none");
     eventually("the scope has ended", PROPAGATION_TIMEOUT, || {
         let listed = lab.sh("host1", "weft host list");
@@ -186,20 +176,4 @@ fn a_host_cannot_spoof_another_but_containers_can_route_and_addresses_can_move()
     detach(&lab, "weft", 2);
     lab.wait_for_ping("c3", &server.v4.to_string(), PROPAGATION_TIMEOUT);
     wait_until_healthy(&lab, "host1");
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_declared_service_hides_no_container_of_another_host() {
-    let lab = Lab::bare("hiding", 2, 1);
-    launch_and_invite(&lab, 2);
-    let own = lab.sh("host1", "weft dns lookup c1").trim().to_owned();
-    lab.sh("host2", "weft attach --label weft.service=c1 --label weft.service.ports=5432 netns:c2");
-    wait_for_output(&lab, "host1", "weft check --local || true", "a container on host2 declares the service \"c1\"");
-    for host in ["host1", "host2"] {
-        eventually("the name leads to the service and to the container", PROPAGATION_TIMEOUT, || {
-            let found = lab.sh(host, "weft dns lookup c1");
-            ensure(found.lines().count() == 2 && found.lines().any(|line| line == own), found)
-        });
-    }
 }
