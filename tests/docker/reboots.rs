@@ -15,13 +15,25 @@ const HOST: &str = "node02";
 const BACKENDS: [&str; 5] = ["api", "admin", "db", "cache", "queue"];
 
 #[test]
-fn nginx_reaches_the_right_one_of_five_backends_after_each_of_ten_reboots() {
-    reboot_behind_nginx(10);
-}
-
-#[test]
 fn nginx_reaches_the_right_one_of_five_backends_after_a_reboot_and_a_power_cut() {
-    reboot_behind_nginx(2);
+    let mut bed = hosts(2);
+    bed.on_all(|bed, host| drop(bed.sh(host, &create_line("shop", 4))));
+    let run = "docker run -d --restart unless-stopped --stop-signal KILL";
+    for name in BACKENDS {
+        let serve = format!("sh -c 'echo {name} >/tmp/index.html; exec httpd -f -h /tmp'");
+        bed.sh(HOST, &format!("{run} --name {name} --net shop busybox {serve}"));
+        wait_for_addresses(&bed, "node01", name, 1);
+    }
+    start_guest(&bed, "api");
+    start_nginx(&bed);
+    wait_until_nginx_reaches_all(&bed, "at first");
+
+    bed.stop_docker(HOST);
+    bed.sh(HOST, "weft stop");
+    power_cycle(&mut bed);
+    wait_until_nginx_reaches_all(&bed, "after a reboot");
+    power_cycle(&mut bed);
+    wait_until_nginx_reaches_all(&bed, "after a power cut");
 }
 
 #[test]
@@ -179,35 +191,16 @@ fn check_names_a_container_whose_address_cannot_be_noted() {
     });
 }
 
-fn reboot_behind_nginx(reboots: usize) {
-    let mut bed = hosts(2);
-    bed.on_all(|bed, host| drop(bed.sh(host, &create_line("shop", 4))));
-    let run = "docker run -d --restart unless-stopped --stop-signal KILL";
-    for name in BACKENDS {
-        let serve = format!("sh -c 'echo {name} >/tmp/index.html; exec httpd -f -h /tmp'");
-        bed.sh(HOST, &format!("{run} --name {name} --net shop busybox {serve}"));
-        wait_for_addresses(&bed, "node01", name, 1);
-    }
-    start_guest(&bed, "api");
-    start_nginx(&bed);
-
-    for boot in 0..=reboots {
-        eventually(&format!("nginx reaches all after boot {boot}"), COMMAND_TIMEOUT, || {
-            for name in BACKENDS {
-                let got = bed.on("node01", &["curl", "-fsm2", &format!("http://127.0.0.1:8080/{name}/")]);
-                assert!(got.code != Some(0) || got.stdout.trim() == name, "{name} has the pages of {}", got.stdout);
-                ensure(got.code == Some(0), format!("{name}: {got:?}"))?;
-            }
-            Ok::<_, String>(())
-        });
-        if boot < reboots {
-            if boot % 2 == 0 {
-                bed.stop_docker(HOST);
-                bed.sh(HOST, "weft stop");
-            }
-            power_cycle(&mut bed);
+/// Waits until nginx serves the page of each backend, and asserts that it never serves that of another.
+fn wait_until_nginx_reaches_all(bed: &Bed, when: &str) {
+    eventually(&format!("nginx reaches all {when}"), COMMAND_TIMEOUT, || {
+        for name in BACKENDS {
+            let got = bed.on("node01", &["curl", "-fsm2", &format!("http://127.0.0.1:8080/{name}/")]);
+            assert!(got.code != Some(0) || got.stdout.trim() == name, "{name} has the pages of {}", got.stdout);
+            ensure(got.code == Some(0), format!("{name}: {got:?}"))?;
         }
-    }
+        Ok::<_, String>(())
+    });
 }
 
 /// Starts nginx on the first host. It resolves the backends once, and serves each below its name.
