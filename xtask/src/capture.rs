@@ -8,7 +8,7 @@ use crate::command_line;
 const QUOTED_LINES: usize = 8;
 
 /// Runs a command and returns its standard output. If it fails, the error has the last lines of its output.
-pub(crate) fn stdout_of(command: &mut Command) -> Result<String, String> {
+pub fn stdout_of(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

@@ -10,7 +10,7 @@ use crate::capture::stdout_of;
 use crate::{failed_at, install_packages};
 
 /// Returns a folder in the user's cache for slow downloads and builds, and creates it if necessary.
-pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
+pub fn cache(name: &str) -> Result<PathBuf, String> {
     let user_cache = match std::env::var_os("XDG_CACHE_HOME") {
         Some(folder) => PathBuf::from(folder),
         None => {
@@ -24,7 +24,7 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
 }
 
 /// Returns the URL of the Debian mirror in this machine's apt sources.
-pub(crate) fn mirror() -> Result<String, String> {
+pub fn mirror() -> Result<String, String> {
     let mut files = vec![PathBuf::from("/etc/apt/sources.list")];
     let entries = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten();
     files.extend(entries.flatten().map(|entry| entry.path()));
@@ -47,22 +47,17 @@ fn source_urls(text: &str) -> Vec<String> {
 }
 
 /// Unpacks packages of a Debian release below `root`, unless an earlier call has completed that folder.
-pub(crate) fn unpack(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
+pub fn unpack(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
     fetch(suite, &[&["download"], packages].concat(), None, root)
 }
 
 /// Unpacks packages and all their dependencies below `root`, once.
-pub(crate) fn unpack_with_dependencies(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
+pub fn unpack_with_dependencies(suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
     fetch(suite, &[&WITH_DEPENDENCIES, packages].concat(), None, root)
 }
 
 /// Unpacks packages of the given architecture and all their dependencies below `root`, once.
-pub(crate) fn unpack_for_architecture(
-    architecture: &str,
-    suite: &str,
-    packages: &[&str],
-    root: &Path,
-) -> Result<(), String> {
+pub fn unpack_for_architecture(architecture: &str, suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
     fetch(suite, &[&WITH_DEPENDENCIES, packages].concat(), Some(architecture), root)
 }
 
@@ -121,7 +116,7 @@ fn fetch(suite: &str, apt_args: &[&str], architecture: Option<&str>, root: &Path
 }
 
 /// Patches a program below `root` to use the loader and libraries there. This machine's may be too old for it.
-pub(crate) fn use_unpacked_libraries(root: &Path, program: &str) -> Result<(), String> {
+pub fn use_unpacked_libraries(root: &Path, program: &str) -> Result<(), String> {
     install_packages(&[("patchelf", "patchelf")])?;
     let loader = ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
     let Some(loader) = loader.iter().find(|loader| loader.exists()) else {

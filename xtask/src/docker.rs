@@ -5,16 +5,14 @@ use std::process::Command;
 
 use crate::capture::stdout_of;
 use crate::step::cargo;
-use crate::{debian, engines, is_root, require_packages, runner, test_list};
+use crate::{debian, engines, is_root, nextest, require_packages};
 
 /// The list of the scenarios that cover each engine and each way to attach once.
 const SHORT_LIST: &str = "tests/docker/short.txt";
-/// The number of scenarios that run side by side. Each has up to three Docker daemons.
-const JOBS: usize = 2;
 
 /// The command line of `cargo xtask docker`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Options {
+pub struct Options {
     /// Use Docker 20, 26 or 28 instead of this machine's
     #[arg(long, value_name = "RELEASE")]
     docker: Option<String>,
@@ -47,17 +45,24 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
     if let Some(release) = &options.compose {
         variables.push(("WEFT_TEST_COMPOSE", engines::compose(release)?.into()));
     }
-    let mut tests = test_list::build_program("docker")?.tests()?;
-    if options.short {
-        (tests, _) = test_list::split_by_list(tests, SHORT_LIST)?;
-    } else if !options.words.is_empty() {
-        tests.retain(|test| test.matches(&options.words));
+    nextest::build("--test docker")?;
+    let chosen = if options.short {
+        nextest::filter_of_list(SHORT_LIST)?
+    } else if options.words.is_empty() {
+        "all()".to_owned()
+    } else {
+        nextest::filter_of_words(&options.words)
+    };
+    // `cargo xtask docker-bench` runs that measurement.
+    let filter = format!("{chosen} - test(/^overhead::/)");
+    if !nextest::matches_any(&filter)? {
+        return Err("no scenario has such a name".to_owned());
     }
-    runner::run(tests, JOBS, variables)
+    nextest::run_with_needs(&filter, variables)
 }
 
 /// Unpacks a major version of Docker from the Debian release that ships it, and returns the folder.
-pub(crate) fn docker_release(release: &str) -> Result<PathBuf, String> {
+pub fn docker_release(release: &str) -> Result<PathBuf, String> {
     let Some((_, suite)) = DOCKER_RELEASES.iter().find(|(number, _)| *number == release) else {
         let known: Vec<_> = DOCKER_RELEASES.iter().map(|(number, _)| *number).collect();
         return Err(format!("--docker is one of {}", known.join(", ")));

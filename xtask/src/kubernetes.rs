@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use crate::docker::{docker_release, prepare_for_docker};
 use crate::release::{Platform, Program, image};
 use crate::step::cargo;
-use crate::{built, chart, conda, debian, engines, failed_at, install_packages, test_list};
+use crate::{built, chart, conda, debian, engines, failed_at, install_packages, nextest};
 
 /// The command line of `cargo xtask kubernetes`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Options {
+pub struct Options {
     /// The mode of kube-proxy
     #[arg(long, default_value = "iptables", value_parser = ["iptables", "nftables"])]
     proxy: String,
@@ -37,7 +37,7 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
         .args(["--", options.words.as_deref().unwrap_or_default()])
         .env("PROXY", &options.proxy)
         .env("WEFT_TEST_KUBERNETES", folder)
-        .env("WEFT_TEST_HELPER", test_list::build_program("netns")?.path)
+        .env("WEFT_TEST_HELPER", nextest::build_program("netns")?)
         .env("WEFT_TEST_PODMAN", engines::podman()?)
         .run()
 }

@@ -3,33 +3,30 @@
 use std::fs;
 use std::path::Path;
 
+use crate::packages::cargo_subcommand;
 use crate::step::{Step, cargo};
-use crate::{chart, conda, install_packages, is_installed, project_root, write_file};
+use crate::{chart, conda, install_packages, project_root, write_file};
 
-/// Runs all linters, and stops at the first that fails.
-pub(crate) fn run() -> Result<(), String> {
-    cargo("format", "fmt --all --check").run()?;
-    clippy("clippy", "--workspace --all-targets")?;
-    // `--all-targets` leaves out the tests that a plain `cargo test` does not run.
-    clippy("clippy of the long tests", "--workspace --test *")?;
-
+/// Runs the linters, and stops at the first that fails. Those that need builds of their own run only with `all`.
+pub(crate) fn run(all: bool) -> Result<(), String> {
     // The fuzzer is a separate workspace.
     let fuzzer = "--manifest-path tests/fuzz/Cargo.toml";
+    cargo("format", "fmt --all --check").run()?;
     cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
-    clippy("clippy of the fuzzer", &format!("{fuzzer} --no-default-features"))?;
-
+    // `--all-targets` leaves out the tests that a plain `cargo test` does not run.
+    clippy("clippy", "--workspace --lib --bins --tests --test * --bench * --examples")?;
     lint_scripts()?;
     verify_unit()?;
     chart::lint()?;
+    if !all {
+        return Ok(());
+    }
+
+    clippy("clippy of the fuzzer", &format!("{fuzzer} --no-default-features"))?;
     let docs = cargo("documentation", "doc --workspace --no-deps --locked");
     docs.env("RUSTDOCFLAGS", "-D warnings").run()?;
-
-    if !is_installed("cargo-deny") {
-        // An unoptimised build takes half the time.
-        cargo("install cargo-deny", "install cargo-deny --locked --debug").run()?;
-    }
-    let deny = "deny --log-level error check licenses bans sources";
-    cargo("licences, bans, sources", deny).run()
+    cargo_subcommand("cargo-deny")?;
+    cargo("licences, bans, sources", "deny --log-level error check licenses bans sources").run()
 }
 
 /// Runs clippy on the selected targets, with warnings as errors.
@@ -38,13 +35,13 @@ fn clippy(name: &str, selection: &str) -> Result<(), String> {
 }
 
 /// The folders with Python scripts.
-const PYTHON_FOLDERS: [&str; 4] = ["tests/bench", "tests/docker", "tests/edge", "tests/released"];
+const PYTHON_FOLDERS: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
 
 /// Lints the shell scripts, the workflows and the Python scripts.
 fn lint_scripts() -> Result<(), String> {
     install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
     let shell = "shellcheck --severity=warning .ci/run dist/install.sh dist/debian/p* tests/*/*.sh tests/docker/*/*.sh \
-        tests/chaos/*/*.sh crates/xtask/src/*/*.sh";
+        tests/chaos/*/*.sh tests/machines/src/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
     let actionlint = conda::programs("actionlint", &["actionlint"])?.join("actionlint");
     Step::new("workflows", actionlint).run()?;

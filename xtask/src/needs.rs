@@ -1,16 +1,16 @@
 //! What some tests need and a machine may lack.
 //!
 //! No test skips itself. It names its needs as the reason for which `cargo test` ignores it, such as "needs root and
-//! Prometheus", and the runner either meets them or reports the test as not run.
+//! Prometheus", and xtask either meets them or reports the test as not run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::env;
 use std::ffi::OsString;
 use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
 use crate::capture::stdout_of;
-
 use crate::{is_root, prometheus, released, require_packages};
 
 /// The environment variables through which tests find other programs.
@@ -18,16 +18,13 @@ pub(crate) type Variables = Vec<(&'static str, OsString)>;
 
 /// A requirement of some tests that a machine may lack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Need {
-    /// Root's right to create namespaces and devices, and the [`TOOLS`].
+pub enum Need {
+    /// Root's right to create namespaces and devices, and the tools that tests run there.
     Root,
     BridgeFilter,
     Prometheus,
     Ansible,
     LastRelease,
-    /// It follows [`Self::LastRelease`], since its longer list of programs must replace that one's.
-    Release0_4_0,
-    OlderReleases,
     /// More processor time than a run after each edit should take. Every machine has it.
     Time,
 }
@@ -46,16 +43,8 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 impl Need {
-    const ALL: [Self; 8] = [
-        Self::Root,
-        Self::BridgeFilter,
-        Self::Prometheus,
-        Self::Ansible,
-        Self::LastRelease,
-        Self::Release0_4_0,
-        Self::OlderReleases,
-        Self::Time,
-    ];
+    const ALL: [Self; 6] =
+        [Self::Root, Self::BridgeFilter, Self::Prometheus, Self::Ansible, Self::LastRelease, Self::Time];
 
     /// Returns the words by which a test names the need.
     pub(crate) fn name(self) -> &'static str {
@@ -65,8 +54,6 @@ impl Need {
             Self::Prometheus => "Prometheus",
             Self::Ansible => "Ansible",
             Self::LastRelease => "the last release",
-            Self::Release0_4_0 => "release 0.4.0",
-            Self::OlderReleases => "older releases",
             Self::Time => "time",
         }
     }
@@ -76,11 +63,6 @@ impl Need {
         let names = reason.strip_prefix("needs ").unwrap_or(reason).split(" and ");
         let needs: Option<_> = names.map(|name| Self::ALL.into_iter().find(|need| need.name() == name)).collect();
         needs.ok_or_else(|| format!("{reason:?} is no list of these needs: {}", Self::ALL.map(Self::name).join(", ")))
-    }
-
-    /// Returns whether CI must meet the need. No task builds the programs of the older releases.
-    pub(crate) fn is_required_in_ci(self) -> bool {
-        self != Self::OlderReleases
     }
 
     /// Meets the need and returns the variables that tell tests of it, or says what the user can do.
@@ -94,16 +76,14 @@ impl Need {
             }
             Self::Prometheus => Ok(vec![("WEFT_TEST_PROMETHEUS", prometheus::programs()?.into())]),
             Self::Ansible => require_packages(&[("ansible-playbook", "ansible-core")]).map(|()| Vec::new()),
-            Self::LastRelease => Ok(vec![(released::VARIABLE, released::up_to_the_last()?.into())]),
-            Self::Release0_4_0 => Ok(vec![(released::VARIABLE, released::with_0_4_0()?.into())]),
-            Self::OlderReleases => released::check_older().map(|()| Vec::new()),
+            Self::LastRelease => Ok(vec![(released::VARIABLE, released::program()?.into())]),
             Self::Time => Ok(Vec::new()),
         }
     }
 }
 
 /// Checks that this process can run routers in namespaces, and installs the tools that tests use there.
-pub(crate) fn prepare_for_namespaces() -> Result<(), String> {
+pub fn prepare_for_namespaces() -> Result<(), String> {
     if !is_root() {
         return Err("test hosts are network namespaces, so run this as root".to_owned());
     }
@@ -142,6 +122,23 @@ impl Provisions {
     /// Returns the first of a test's needs that this machine does not meet.
     pub(crate) fn first_unmet(&self, needs: &[Need]) -> Option<Need> {
         needs.iter().copied().find(|need| self.unmet.contains_key(need))
+    }
+
+    /// Names the tests that were not run, each under the need that it lacks. In CI, that is a failure.
+    pub(crate) fn report(&self, left_out: &[(&str, Need)]) -> Result<(), String> {
+        for (need, why) in &self.unmet {
+            let names: Vec<_> = left_out.iter().filter(|(_, lacking)| lacking == need).map(|(name, _)| *name).collect();
+            if !names.is_empty() {
+                println!("not run: {}", names.join("\nnot run: "));
+                println!("== not run without {}: the {} above; {why}", need.name(), names.len());
+            }
+        }
+        match left_out.first() {
+            Some((_, need)) if env::var_os("CI").is_some() => {
+                Err(format!("CI must run the tests that need {}", need.name()))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -10,39 +10,39 @@ use crate::{command, command_line};
 
 /// A command, with the name under which it appears in the output.
 #[must_use]
-pub(crate) struct Step {
+pub struct Step {
     name: String,
     command: Command,
 }
 
 /// Creates a step that runs cargo with these arguments, which are separated by spaces.
-pub(crate) fn cargo(name: &str, args: &str) -> Step {
+pub fn cargo(name: &str, args: &str) -> Step {
     Step::new(name, "cargo").args(args.split_whitespace())
 }
 
 impl Step {
-    pub(crate) fn new(name: &str, program: impl AsRef<OsStr>) -> Self {
+    pub fn new(name: &str, program: impl AsRef<OsStr>) -> Self {
         Self { name: name.to_owned(), command: command(program) }
     }
 
-    pub(crate) fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
+    pub fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
         self.command.args(args);
         self
     }
 
-    pub(crate) fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
+    pub fn env(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.command.env(name, value);
         self
     }
 
     /// Sets the step's working directory, which is the project's top folder by default.
-    pub(crate) fn current_dir(mut self, folder: &Path) -> Self {
+    pub fn current_dir(mut self, folder: &Path) -> Self {
         self.command.current_dir(folder);
         self
     }
 
     /// Runs the step and prints how long it took.
-    pub(crate) fn run(self) -> Result<(), String> {
+    pub fn run(self) -> Result<(), String> {
         let name = self.name.clone();
         let started = Instant::now();
         let status = self.run_untimed();
@@ -51,12 +51,12 @@ impl Step {
     }
 
     /// Runs the step and prints nothing afterwards, so that the command's own summary is the last line.
-    pub(crate) fn run_untimed(mut self) -> Result<(), String> {
+    pub fn run_untimed(mut self) -> Result<(), String> {
         self.run_with(Command::status)
     }
 
     /// Runs the step and returns its standard output.
-    pub(crate) fn output(mut self) -> Result<String, String> {
+    pub fn output(mut self) -> Result<String, String> {
         let mut stdout = Vec::new();
         self.run_with(|command| {
             let output = command.stderr(Stdio::inherit()).output()?;
@@ -67,7 +67,7 @@ impl Step {
     }
 
     /// Runs a measurement and returns the number of checks that its last line reports.
-    pub(crate) fn count_checks(mut self) -> Result<u64, String> {
+    pub fn count_checks(mut self) -> Result<u64, String> {
         let mut last_line = String::new();
         self.run_with(|command| {
             let mut child = command.stdout(Stdio::piped()).spawn()?;

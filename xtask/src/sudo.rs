@@ -8,7 +8,7 @@ use crate::step::Step;
 use crate::{is_installed, is_root};
 
 /// The name prefixes of the variables that steer tests, which `sudo` would remove.
-const KEPT_VARIABLES: [&str; 4] = ["WEFT_RELEASED", "WEFT_TEST_", "RUST_", "PROPTEST_"];
+const KEPT_VARIABLES: [&str; 5] = ["WEFT_RELEASED", "WEFT_TEST_", "NEXTEST_", "RUST_", "PROPTEST_"];
 
 /// Returns the step that runs a program as root, or as this user if `sudo` is missing or refuses.
 pub(crate) fn step(name: &str, program: &Path) -> Step {

@@ -6,39 +6,8 @@
 
 use std::process::Output;
 
-use crate::step::cargo;
-use crate::{install_packages, is_installed};
-
-/// The command line of `cargo xtask bench`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Options {
-    /// Count instructions with valgrind instead of measuring time
-    #[arg(long)]
-    instructions: bool,
-    /// Compare weft with kernel VXLAN, wireguard-go, nebula and the program in WEFT_RELEASED, and write tables and a
-    /// chart (root, 5 rounds); cases and contenders are chosen by comma-separated parts of their names
-    #[arg(long, exclusive = true, num_args = 0..=3, value_names = ["ROUNDS", "CASES", "CONTENDERS"])]
-    overlays: Option<Vec<String>>,
-    /// Measure the throughput between one host and four others, by the number of its threads (root)
-    #[arg(long, exclusive = true)]
-    threads: bool,
-    /// Run only the benches with this word in their name
-    word: Option<String>,
-}
-
-/// Runs the selected benchmark.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
-    let word = options.word.as_deref().unwrap_or_default();
-    if let Some(args) = &options.overlays {
-        crate::overlays::measure(args)
-    } else if options.threads {
-        crate::threads::measure()
-    } else if options.instructions {
-        count(word)
-    } else {
-        time(word)
-    }
-}
+use xtask::step::cargo;
+use xtask::{install_packages, is_installed};
 
 /// All bench programs, as pairs of package and bench name.
 const BENCHES: &[(&str, &str)] = &[("weft-wire", "parse"), ("weft-router", "data_path")];
@@ -48,7 +17,7 @@ const BASE_ROUNDS: u64 = 100;
 const EXTRA_ROUNDS: u64 = 2000;
 
 /// Times the benches with `filter` in their names.
-fn time(filter: &str) -> Result<(), String> {
+pub(crate) fn time(filter: &str) -> Result<(), String> {
     for (package, bench) in BENCHES {
         let args = format!("bench --locked --package {package} --bench {bench} -- {filter}");
         cargo("bench", &args).run()?;
@@ -57,7 +26,7 @@ fn time(filter: &str) -> Result<(), String> {
 }
 
 /// Counts the instructions of one round of each bench with `filter` in its name.
-fn count(filter: &str) -> Result<(), String> {
+pub(crate) fn count(filter: &str) -> Result<(), String> {
     install_packages(&[("valgrind", "valgrind")])?;
     if !is_installed("valgrind") {
         return Err("there is no valgrind (Debian's valgrind): install it".into());
@@ -104,7 +73,7 @@ impl Bench {
     }
 
     fn run(&self, cargo_args: &[&str], args: &[&str]) -> Result<Output, String> {
-        let output = crate::command("cargo")
+        let output = xtask::command("cargo")
             .args(cargo_args)
             .args(["bench", "--locked", "--package", self.package])
             .args(["--bench", self.bench, "--"])

@@ -5,10 +5,11 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::capture::stdout_of;
 use crate::overlays::report::{figure, middle, ratio};
 use crate::overlays::shuffled;
-use crate::{built, in_parallel, install_packages, iperf, optimised_program, prepare_for_namespaces, project_root};
+use xtask::capture::stdout_of;
+use xtask::iperf;
+use xtask::{built, in_parallel, install_packages, optimised_program, prepare_for_namespaces, project_root};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 /// The other hosts' containers.

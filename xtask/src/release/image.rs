@@ -18,7 +18,7 @@ const PRUNE_SCRIPT: &str = "rm -rf complete usr/share/man usr/share/locale usr/s
     find usr/share/doc -type f ! -name copyright -delete";
 
 /// Writes the router's image to `target/dist`, and returns its path.
-pub(crate) fn router(program: &Program) -> Result<PathBuf, String> {
+pub fn router(program: &Program) -> Result<PathBuf, String> {
     let name = format!("weft-{VERSION}-{}.oci.tar", program.platform.architecture);
     write_router(program, &output(&name)?)?;
     println!("image: target/dist/{name}");
@@ -26,7 +26,7 @@ pub(crate) fn router(program: &Program) -> Result<PathBuf, String> {
 }
 
 /// Writes the image `weft:VERSION`, with the entry point, command and environment of the `Dockerfile`.
-pub(crate) fn write_router(program: &Program, file: &Path) -> Result<(), String> {
+pub fn write_router(program: &Program, file: &Path) -> Result<(), String> {
     let platform = program.platform;
     let root = stage_root(platform, &["iptables"])?;
     copy(&program.file, &root.join("usr/local/bin/weft"), 0o755)?;
@@ -56,7 +56,7 @@ fn exec_form(dockerfile: &str, instruction: &str) -> Result<Value, String> {
 }
 
 /// Writes the image `socat:1` for the pods of tests.
-pub(crate) fn write_socat(file: &Path) -> Result<(), String> {
+pub fn write_socat(file: &Path) -> Result<(), String> {
     let platform = Platform::host()?;
     let config = json!({ "Cmd": ["busybox", "sleep", "inf"], "Env": [PATH] });
     pack(&stage_root(platform, &["socat", "perl-base"])?, platform, ("socat", "1"), config, file)

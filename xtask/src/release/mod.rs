@@ -1,8 +1,8 @@
 //! `cargo xtask release`: all that is published, for each platform, in `target/dist`.
 
-pub(crate) mod image;
+pub mod image;
 mod notices;
-pub(crate) mod package;
+pub mod package;
 mod platform;
 mod trial;
 
@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-pub(crate) use self::platform::{Platform, Program};
+pub use self::platform::{Platform, Program};
 use crate::capture::stdout_of;
 use crate::{chart, failed_at, project_root, write_file};
 
@@ -22,7 +22,7 @@ const LOCAL_IMAGE: &str = "weft";
 
 /// The command line of `cargo xtask release`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Options {
+pub struct Options {
     /// Then install the rpm, lint the debs, and run arm64 beside x86-64 (root)
     #[arg(long = "try")]
     with_trial: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Options {
 }
 
 /// Builds the programs, packages and images, the chart, the install script and the checksums.
-pub(crate) fn build(options: &Options) -> Result<(), String> {
+pub fn build(options: &Options) -> Result<(), String> {
     let folder = empty_folder("dist")?;
     let programs = Platform::ALL.iter().map(|platform| platform.program()).collect::<Result<Vec<_>, _>>()?;
     for program in &programs {
@@ -53,7 +53,7 @@ pub(crate) fn build(options: &Options) -> Result<(), String> {
 }
 
 /// Builds the files that the install script needs on a Debian machine, for a server at `url`; returns their folder.
-pub(crate) fn build_for_trial(program: &Program, url: &str) -> Result<PathBuf, String> {
+pub fn build_for_trial(program: &Program, url: &str) -> Result<PathBuf, String> {
     let folder = empty_folder("dist")?;
     archive(program)?;
     package::deb(program)?;

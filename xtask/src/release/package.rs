@@ -10,14 +10,15 @@ use crate::capture::stdout_of;
 use crate::{install_packages, project_root, released};
 
 /// Builds the package for Debian and Ubuntu, and returns its path.
-pub(crate) fn deb(program: &Program) -> Result<PathBuf, String> {
+pub fn deb(program: &Program) -> Result<PathBuf, String> {
     deb_from(program, &project_root(), VERSION)
 }
 
 /// Builds the last release's package for this machine from that release's program, unit and scripts.
-pub(crate) fn last_deb() -> Result<PathBuf, String> {
-    let program = Program { platform: Platform::host()?, file: released::last_program()? };
-    deb_from(&program, &released::last_sources()?, released::LAST_VERSION)
+pub fn last_deb() -> Result<PathBuf, String> {
+    released::build_if_missing()?;
+    let program = Program { platform: Platform::host()?, file: released::program()? };
+    deb_from(&program, &released::unpack_sources()?, released::LAST_VERSION)
 }
 
 fn deb_from(program: &Program, sources: &Path, version: &str) -> Result<PathBuf, String> {
@@ -53,7 +54,7 @@ fn deb_from(program: &Program, sources: &Path, version: &str) -> Result<PathBuf,
 }
 
 /// Builds the package for Fedora and RHEL, and returns its path.
-pub(crate) fn rpm(program: &Program) -> Result<PathBuf, String> {
+pub fn rpm(program: &Program) -> Result<PathBuf, String> {
     install_packages(&[("rpmbuild", "rpm")])?;
     let top = empty_folder("stage/rpm")?;
     let machine = program.platform.machine;

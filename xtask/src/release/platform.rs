@@ -8,20 +8,20 @@ use crate::{built, install_packages};
 
 /// A processor architecture that weft is released for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Platform {
+pub struct Platform {
     /// The architecture's name in Rust, rpm and `uname`.
-    pub(crate) machine: &'static str,
+    pub machine: &'static str,
     /// The architecture's name in Debian and in container images.
-    pub(crate) architecture: &'static str,
+    pub architecture: &'static str,
     /// Debian's packages with the cross compiler and the C library for this architecture.
     cross: [&'static str; 2],
 }
 
 /// The program `weft` for a platform.
 #[derive(Debug)]
-pub(crate) struct Program {
-    pub(crate) platform: Platform,
-    pub(crate) file: PathBuf,
+pub struct Program {
+    pub platform: Platform,
+    pub file: PathBuf,
 }
 
 impl Platform {
@@ -31,7 +31,7 @@ impl Platform {
     ];
 
     /// Returns the platform of this machine.
-    pub(crate) fn host() -> Result<Self, String> {
+    pub fn host() -> Result<Self, String> {
         Self::ALL.into_iter().find(|platform| platform.is_host()).ok_or(format!("there is no release for {ARCH}"))
     }
 
@@ -40,7 +40,7 @@ impl Platform {
     }
 
     /// Returns the target triple for cargo. With an explicit target, build scripts are compiled without `RUSTFLAGS`.
-    pub(crate) fn target(self) -> String {
+    pub fn target(self) -> String {
         format!("{}-unknown-linux-gnu", self.machine)
     }
 
@@ -50,7 +50,7 @@ impl Platform {
     }
 
     /// Builds the statically linked program for this platform.
-    pub(crate) fn program(self) -> Result<Program, String> {
+    pub fn program(self) -> Result<Program, String> {
         let target = self.target();
         // Frame pointers let profilers walk the stack.
         let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes -C strip=symbols";

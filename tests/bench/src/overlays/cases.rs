@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::everyday;
 use super::hosts::Hosts;
-use crate::iperf::median;
+use xtask::iperf::median;
 
 /// One measurement, which becomes one row of the table.
 pub(super) struct Case {

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use super::hosts::{Hosts, SIDES};
-use crate::{debian, failed_at, optimised_program, write_file};
+use xtask::{debian, failed_at, optimised_program, write_file};
 
 /// An overlay network that the benchmark measures.
 pub(super) struct Contender {
@@ -30,13 +30,8 @@ pub(super) const CONTENDERS: [Contender; 11] = [
     Contender { name: "policy and service", is_available: |_| true, set_up: weft_with_policy_and_service },
     Contender {
         name: "weft, last release",
-        is_available: |programs| programs.released[0].exists(),
-        set_up: |hosts, programs| weft(hosts, &programs.released[0], "", ""),
-    },
-    Contender {
-        name: "weft, older release",
-        is_available: |programs| programs.released[1].exists(),
-        set_up: |hosts, programs| weft(hosts, &programs.released[1], "", ""),
+        is_available: |programs| programs.released.exists(),
+        set_up: |hosts, programs| weft(hosts, &programs.released, "", ""),
     },
     Contender { name: "wireguard-go", is_available: Programs::has_other_overlays, set_up: wireguard },
     Contender { name: "nebula", is_available: Programs::has_other_overlays, set_up: nebula },
@@ -54,8 +49,8 @@ const TRUST_UNDERLAY: &str = "--trusted-subnets 192.168.99.0/24";
 /// The paths of the contenders' programs.
 pub(super) struct Programs {
     weft: PathBuf,
-    /// The last release and the one before it; empty paths for those that are not named.
-    released: [PathBuf; 2],
+    /// The last release; an empty path if it is not named.
+    released: PathBuf,
     other_overlays: PathBuf,
 }
 
@@ -72,11 +67,7 @@ impl Programs {
         if released.is_empty() {
             println!("The last release is left out: WEFT_RELEASED does not name its program");
         }
-        Ok(Self {
-            weft,
-            released: [0, 1].map(|age| released.rsplit(':').nth(age).unwrap_or_default().into()),
-            other_overlays: root.join("usr/bin"),
-        })
+        Ok(Self { weft, released: released.into(), other_overlays: root.join("usr/bin") })
     }
 
     fn has_other_overlays(&self) -> bool {

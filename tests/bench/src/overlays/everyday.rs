@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::hosts::Hosts;
-use crate::{engines, failed_at, write_file};
+use xtask::{engines, failed_at, write_file};
 
 /// Measures how many thousand `GET` requests Redis answers each second.
 pub(super) fn redis(hosts: &mut Hosts, clients: u32) -> Result<f64, String> {

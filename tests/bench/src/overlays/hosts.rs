@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use crate::capture::stdout_of;
-use crate::failed_at;
+use xtask::capture::stdout_of;
+use xtask::failed_at;
 
 /// The hosts' numbers, each with that of the other. Host N has the address 192.168.99.N, and its container 10.32.0.N.
 pub(super) const SIDES: [(u8, u8); 2] = [(1, 2), (2, 1)];

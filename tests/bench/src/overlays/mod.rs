@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, RandomState};
 use self::cases::{CASES, Case};
 use self::contenders::{CONTENDERS, Programs};
 use self::hosts::Hosts;
-use crate::{built, install_packages, prepare_for_namespaces, write_file};
+use xtask::{built, install_packages, prepare_for_namespaces, write_file};
 
 /// A case, and each contender's value in each round; `None` where no traffic gets through.
 type Row = (&'static Case, Vec<Vec<Option<f64>>>);

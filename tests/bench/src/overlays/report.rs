@@ -1,7 +1,7 @@
 //! The results as a Markdown table, and as an SVG chart.
 
 use super::Row;
-use crate::iperf::median;
+use xtask::iperf::median;
 
 /// Formats a value with about three significant digits.
 pub(crate) fn figure(value: Option<f64>) -> String {
