@@ -1,5 +1,5 @@
 //! A Compose project on two machines with ufw comes back after both have rebooted, and leaves nothing when it is taken down.
-//! The machine with the published ports has its own kernel.
+//! The machine with the published ports has its own kernel, whose modules and settings after a boot decide what is open.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::first_host::{install, power_on, run_commands};
 use super::image;
 use super::machine::{Kernel, Lan, Machine};
-use crate::{engines, in_parallel};
+use xtask::{engines, in_parallel};
 
 /// The time that an emulated machine may take to start Docker and its containers.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);

@@ -3,7 +3,7 @@
 
 use super::SERVICE_START_TIMEOUT;
 use super::machine::Machine;
-use crate::project_root;
+use xtask::project_root;
 
 const PASSWORD: &str = "correct-horse-battery";
 

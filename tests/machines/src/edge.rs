@@ -1,7 +1,7 @@
 //! Tests what weft opens and disturbs on a host with real Docker, see `tests/edge`.
 
 use super::machine::Machine;
-use crate::{docker, project_root};
+use xtask::{docker, project_root};
 
 /// Runs `edge.py` on a machine on which weft is installed.
 pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::image;
 use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
-use crate::in_parallel;
+use xtask::in_parallel;
 
 const SUITE: &str = "trixie";
 /// The time that the hosts may take to find each other.

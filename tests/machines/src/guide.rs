@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use super::first_host::power_on;
 use super::machine::{Kernel, Lan, Machine};
 use super::{IMPORT_BUSYBOX, image};
-use crate::capture::stdout_of;
-use crate::release::{self, Platform, Program};
-use crate::{engines, failed_at, in_parallel, project_root};
+use xtask::capture::stdout_of;
+use xtask::release::{self, Platform, Program};
+use xtask::{engines, failed_at, in_parallel, project_root};
 
 const RELEASE_URL: &str = "http://127.0.0.1:8000";
 /// The placeholder for the line that `weft invite` prints, and that the reader pastes.

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::capture::stdout_of;
-use crate::{debian, failed_at, in_parallel, lock, write_file};
+use xtask::capture::stdout_of;
+use xtask::{debian, failed_at, in_parallel, lock, write_file};
 
 /// The files that a machine boots from. They are built once for each Debian release and cached.
 #[derive(Debug, Clone)]

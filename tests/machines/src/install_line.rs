@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use super::{IMPORT_BUSYBOX, image, recipes};
-use crate::capture::stdout_of;
-use crate::in_parallel;
-use crate::release::{self, Platform, Program};
+use xtask::capture::stdout_of;
+use xtask::in_parallel;
+use xtask::release::{self, Platform, Program};
 
 const SUITE: &str = "trixie";
 const RELEASE_URL: &str = "http://h1:8000/release";
@@ -30,7 +30,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 pub(super) fn run(program: &Path) -> Result<(), String> {
     image::build_missing(&[SUITE])?;
     let lan = Lan::new()?;
-    let mut machines = [Machine::new(&lan, 1, SUITE, Kernel::Own)?, Machine::new(&lan, 2, SUITE, Kernel::Own)?];
+    let mut machines = [Machine::new(&lan, 1, SUITE, Kernel::Shared)?, Machine::new(&lan, 2, SUITE, Kernel::Shared)?];
     for machine in &mut machines {
         machine.power_on()?;
     }

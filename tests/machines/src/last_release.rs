@@ -8,9 +8,9 @@ use super::first_host::power_on;
 use super::image;
 use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
-use crate::in_parallel;
-use crate::release::{Platform, Program, package};
-use crate::released::LAST_VERSION;
+use xtask::in_parallel;
+use xtask::release::{Platform, Program, package};
+use xtask::released::LAST_VERSION;
 
 /// A project with a server for each machine. Its client asks both servers and their service by name, without retries,
 /// and writes a line for each request to the file `requests`.

@@ -1,7 +1,7 @@
 //! One machine: starting it, running commands on it, and cutting its power.
 //!
-//! A machine with a kernel of its own has an emulated processor, some ten times slower than the host, so that it runs
-//! anywhere. All machines are on one switch in a network namespace of their own, without a route to the outside.
+//! A machine with a kernel of its own runs on KVM. Without that, its processor is emulated, and some ten times slower
+//! than the host. All machines are on one switch in a network namespace of their own, without a route to the outside.
 
 use std::fs;
 use std::io::Write;
@@ -14,8 +14,8 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 use super::image::{self, Image, address, mac};
 use super::namespaces::Namespaces;
-use crate::capture::stdout_of;
-use crate::{command_line, failed_at};
+use xtask::capture::stdout_of;
+use xtask::{command_line, failed_at};
 
 /// The bridge that connects the machines, and the folder for their files. Both are removed on drop.
 #[derive(Debug)]
@@ -163,9 +163,13 @@ impl<'a> Machine<'a> {
         let disk = self.file("disk");
         let console = self.file("console");
         let mac = mac(number);
-        let clock_options = if self.kernel == Kernel::OwnWithCountingClock { "-icount shift=0" } else { "" };
+        let processor = match self.kernel {
+            Kernel::OwnWithCountingClock => format!("{EMULATED_PROCESSOR} -icount shift=0"),
+            _ if has_kvm() => KVM_PROCESSOR.to_owned(),
+            _ => EMULATED_PROCESSOR.to_owned(),
+        };
         let mut machine = self.lan.command(&format!(
-            "setpriv --pdeathsig KILL qemu-system-x86_64 {PROCESSOR} {clock_options} -m 1024 -display none \
+            "setpriv --pdeathsig KILL qemu-system-x86_64 {processor} -m 1024 -display none \
              -uuid 00000000-0000-4000-8000-0000000000{number:02} \
              -serial file:{} -drive file={},format=raw,if=virtio,cache=unsafe -netdev tap,id=n,ifname={name},script=no,downscript=no \
              -device virtio-net-pci,netdev=n,mac={mac} -device virtio-rng-pci -kernel {} -initrd {}",
@@ -333,10 +337,16 @@ impl Drop for Machine<'_> {
     }
 }
 
+/// Returns whether this machine can run an unchanged kernel on KVM.
+fn has_kvm() -> bool {
+    fs::File::options().read(true).write(true).open("/dev/kvm").is_ok()
+}
+
+const KVM_PROCESSOR: &str = "-accel kvm -cpu host -smp 2";
 /// The emulated processor. It has AVX, without which AEGIS runs in software and streams are too slow, but no later vector
 /// instructions, which are slow to emulate. With several processors, a machine wastes most of its time waiting for one
 /// that the host is not running. QEMU would warn that it cannot emulate the two features that are switched off.
-const PROCESSOR: &str = "-accel tcg -cpu SandyBridge,x2apic=off,tsc-deadline=off -smp 1";
+const EMULATED_PROCESSOR: &str = "-accel tcg -cpu SandyBridge,x2apic=off,tsc-deadline=off -smp 1";
 /// The kernel's command line. `norandmaps` keeps programs at the same addresses, so that they are translated only once.
 /// Without `tsc=reliable`, a pause on a busy host makes the kernel change to a clock that is slow to read.
 const KERNEL_ARGUMENTS: &str =

@@ -1,11 +1,12 @@
 //! `cargo xtask machines`: the manual to the letter on whole machines of several Debian releases in one network,
-//! each with its own kernel, systemd, Docker, AppArmor and firewall; and then what happens to machines.
+//! each with its own systemd, Docker and firewall; and then what happens to machines.
 //!
-//! A scenario that needs no kernel of its own boots the same disks in namespaces.
+//! A machine has its own kernel only where a kernel is under test. The other scenarios boot the same disks in
+//! namespaces.
 //!
 //! After each step every container must run and reach every other one by name, and a stream between two hosts
-//! must have at least a fortieth of what the machines reach without weft: an emulated processor seals slowly. In the
-//! short form, which uses the unoptimised test build, a quarter of that is enough.
+//! must have at least a fortieth of what the machines reach without weft: an emulated processor seals slowly. With the
+//! unoptimised test build, a quarter of that is enough.
 
 mod compose;
 mod defaults;
@@ -31,21 +32,27 @@ mod vpn;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, ExitCode};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::Parser;
+
 use self::machine::{Kernel, Lan, Machine};
 use self::manual::Manual;
-pub(crate) use self::options::Options;
+use self::options::Options;
 use self::stream::rate;
-use crate::capture::stdout_of;
-use crate::{in_parallel, install_packages, is_root, project_root, static_program, suite};
+use xtask::capture::stdout_of;
+use xtask::{in_parallel, install_packages, is_root, project_root, static_program, suite};
+
+fn main() -> ExitCode {
+    xtask::finish(run(&Options::parse()))
+}
 
 /// Runs the tests that the arguments select, with one machine for each Debian release.
-pub(crate) fn run(options: &Options) -> Result<(), String> {
+fn run(options: &Options) -> Result<(), String> {
     let suites = options.suites()?;
-    let steps = chosen_steps(options)?;
+    let (steps, kernel) = if options.packages { (PACKAGE_STEPS, Kernel::Shared) } else { (KERNEL_STEPS, Kernel::Own) };
     if !is_root() {
         return Err("machines need a network of their own: run it as root".to_owned());
     }
@@ -61,7 +68,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     }
     let (program, min_share) = if let Some(other) = std::env::var_os("WEFT_TEST_ROUTER") {
         (other.into(), MIN_THROUGHPUT_SHARE / 4.0)
-    } else if options.short {
+    } else if options.debug {
         (suite::program()?, MIN_THROUGHPUT_SHARE / 4.0)
     } else {
         // The static build also runs on releases older than this machine's.
@@ -81,28 +88,13 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Options { vpn: true, .. } => vpn::run(&program),
         Options { compose: true, .. } => compose::run(&program),
         Options { last_release: true, .. } => last_release::run(&program),
-        _ => run_steps(&steps, Site::new(&Lan::new()?, &suites, &program, min_share)?, options.hold),
+        _ => run_steps(steps, Site::new(&Lan::new()?, &suites, kernel, &program, min_share)?, options.hold),
     }?;
     println!("machines: all passed");
     Ok(())
 }
 
-fn chosen_steps(options: &Options) -> Result<Vec<&'static Step>, String> {
-    if options.steps.is_empty() {
-        return Ok(STEPS.iter().filter(|step| step.in_short_run || !options.short).collect());
-    }
-    // All other steps need the first one, which installs weft.
-    let mut steps = vec![&STEPS[0]];
-    for number in &options.steps {
-        if !(2..=STEPS.len()).contains(number) {
-            return Err(format!("--steps takes numbers from 2 to {}, not {number}", STEPS.len()));
-        }
-        steps.push(&STEPS[number - 1]);
-    }
-    Ok(steps)
-}
-
-fn run_steps(steps: &[&Step], mut site: Site<'_>, holds_after_failure: bool) -> Result<(), String> {
+fn run_steps(steps: &[Step], mut site: Site<'_>, holds_after_failure: bool) -> Result<(), String> {
     for step in steps {
         if let Err(why) = site.run_step(step) {
             if holds_after_failure {
@@ -133,45 +125,34 @@ fn run_on_single_machine(
 /// An action or a fault that is applied to the machines, after which the network must work.
 struct Step {
     name: &'static str,
-    /// True if the step also runs with `--short`.
-    in_short_run: bool,
     work: fn(&mut Site<'_>) -> Result<(), String>,
 }
 
-const STEPS: &[Step] = &[
-    Step { name: "service and Docker by the manual", in_short_run: true, work: |site| site.install() },
-    Step {
-        name: "the service is restarted on all machines",
-        in_short_run: true,
-        work: |site| site.sh_on_all("systemctl restart weft"),
-    },
-    Step {
-        name: "Docker is restarted on all machines",
-        in_short_run: false,
-        work: |site| site.sh_on_all("systemctl restart docker"),
-    },
-    Step { name: "a machine is rebooted", in_short_run: false, work: |site| site.reboot() },
-    Step { name: "the subnet is trusted for a while", in_short_run: false, work: |site| site.trust() },
-    Step { name: "a firewall denies incoming traffic", in_short_run: true, work: |site| site.firewall() },
-    Step {
-        name: "the power fails, and one machine is back before the others",
-        in_short_run: true,
-        work: |site| site.power_cut(),
-    },
-    Step { name: "a machine gets another address", in_short_run: false, work: |site| site.renumber() },
+const INSTALL: Step = Step { name: "service and Docker by the manual", work: |site| site.install() };
+
+/// The steps that depend on a kernel's modules, its packet filter or its disk cache.
+const KERNEL_STEPS: &[Step] = &[
+    INSTALL,
+    Step { name: "the subnet is trusted for a while", work: |site| site.trust() },
+    Step { name: "a firewall denies incoming traffic", work: |site| site.firewall() },
+    Step { name: "the power fails, and one machine is back before the others", work: |site| site.power_cut() },
+    Step { name: "a policy isolates all containers for a while", work: |site| site.policy() },
+];
+
+/// The steps that concern only systemd, Docker and the ways to install weft.
+const PACKAGE_STEPS: &[Step] = &[
+    INSTALL,
+    Step { name: "the service is restarted on all machines", work: |site| site.sh_on_all("systemctl restart weft") },
+    Step { name: "Docker is restarted on all machines", work: |site| site.sh_on_all("systemctl restart docker") },
+    Step { name: "a machine is rebooted", work: |site| site.reboot() },
+    Step { name: "a machine gets another address", work: |site| site.renumber() },
     Step {
         name: "the package replaces the installation by hand, and the machines are rebooted",
-        in_short_run: false,
         work: |site| site.package(),
     },
-    Step {
-        name: "the package is upgraded, and removed and installed again",
-        in_short_run: false,
-        work: |site| site.upgrade_package(),
-    },
-    Step { name: "the manual's image replaces the service", in_short_run: false, work: |site| site.image() },
-    Step { name: "the release's image replaces the manual's", in_short_run: false, work: |site| site.released_image() },
-    Step { name: "a policy isolates all containers for a while", in_short_run: true, work: |site| site.policy() },
+    Step { name: "the package is upgraded, and removed and installed again", work: |site| site.upgrade_package() },
+    Step { name: "the manual's image replaces the service", work: |site| site.image() },
+    Step { name: "the release's image replaces the manual's", work: |site| site.released_image() },
 ];
 
 /// All machines of a run, with the manual and the password that they are set up with.
@@ -184,9 +165,9 @@ struct Site<'a> {
 }
 
 impl<'a> Site<'a> {
-    fn new(lan: &'a Lan, suites: &[&str], weft: &Path, min_share: f64) -> Result<Self, String> {
+    fn new(lan: &'a Lan, suites: &[&str], kernel: Kernel, weft: &Path, min_share: f64) -> Result<Self, String> {
         image::build_missing(suites)?;
-        let machines = suites.iter().enumerate().map(|(index, suite)| Machine::new(lan, index + 1, suite, Kernel::Own));
+        let machines = suites.iter().enumerate().map(|(index, suite)| Machine::new(lan, index + 1, suite, kernel));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
             manual: Manual::read()?,

@@ -2,22 +2,10 @@
 
 use std::fs;
 
-use crate::{failed_at, project_root};
+use xtask::tiers::MANUAL_PAGES;
+use xtask::{failed_at, project_root};
 
-/// The pages whose commands are run, in the order in which they are searched.
-const PAGES: [&str; 9] = [
-    "docs/reference/install.md",
-    "docs/reference/docker.md",
-    "docs/reference/joining.md",
-    "docs/reference/network-key.md",
-    "docs/reference/firewall.md",
-    "docs/reference/reverse-proxy.md",
-    "docs/reference/vpn.md",
-    "docs/reference/ipam.md",
-    "docs/reference/service.md",
-];
-
-/// The text of the manual's [`PAGES`].
+/// The text of the manual's [`MANUAL_PAGES`].
 #[derive(Debug)]
 pub(super) struct Manual {
     text: String,
@@ -26,7 +14,7 @@ pub(super) struct Manual {
 impl Manual {
     pub(super) fn read() -> Result<Self, String> {
         let mut text = String::new();
-        for page in PAGES {
+        for page in MANUAL_PAGES {
             let path = project_root().join(page);
             text += &fs::read_to_string(&path).map_err(failed_at(&path))?;
         }

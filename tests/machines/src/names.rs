@@ -1,7 +1,7 @@
 //! On a machine with systemd-resolved, the first query of each container finds a name of another host.
 
 use super::machine::Machine;
-use crate::debian;
+use xtask::debian;
 
 /// A script that sets up systemd-resolved as its package would. The image lacks it, as Debian does by default.
 const SET_UP_RESOLVED: &str = "cp -a resolved/usr/. /usr/; systemd-sysusers; systemctl daemon-reload

@@ -9,8 +9,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::capture::stdout_of;
-use crate::failed_at;
+use xtask::capture::stdout_of;
+use xtask::failed_at;
 
 const BOOT_SCRIPT: &str = include_str!("boot_in_namespaces.sh");
 /// The time that the kernel may take to end all processes of a machine.

@@ -2,18 +2,19 @@
 
 use std::num::NonZeroUsize;
 
-/// The test to run, and its machines. Without an option of the group `test`, all steps run.
-#[derive(Debug, clap::Args)]
+/// Follow the manual on whole machines; without an option that names a test, boot and try the kernel of each release
+#[derive(Debug, clap::Parser)]
+#[command(bin_name = "cargo xtask machines")]
 pub(crate) struct Options {
-    /// Take two machines, fewer steps and the unoptimised program
+    /// Use the unoptimised program
     #[arg(long)]
-    pub(super) short: bool,
+    pub(super) debug: bool,
     /// Keep the machines running after a step has failed, until Enter is pressed
     #[arg(long)]
     pub(super) hold: bool,
-    /// Run only the first step and these
-    #[arg(long, group = "test", value_delimiter = ',', value_name = "N,…")]
-    pub(super) steps: Vec<usize>,
+    /// Restart and renumber the machines, and replace the service by the package and the images
+    #[arg(long, group = "test")]
+    pub(super) packages: bool,
     /// Only build the machines' disks
     #[arg(long, group = "test")]
     pub(super) images: bool,
@@ -65,7 +66,6 @@ impl Options {
     /// Returns the Debian release of each machine.
     pub(super) fn suites(&self) -> Result<Vec<&str>, String> {
         match self.suites.as_slice() {
-            [] if self.short => Ok(vec!["bookworm", "trixie"]),
             [] => Ok(vec!["bookworm", "trixie", "sid"]),
             [_] if !self.images => Err("a network takes at least two machines, such as bookworm,trixie".to_owned()),
             suites => Ok(suites.iter().map(String::as_str).collect()),

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::machine::{Kernel, Lan, Machine};
 use super::{IMPORT_BUSYBOX, SERVICE_START_TIMEOUT, image};
-use crate::capture::stdout_of;
-use crate::release::{Platform, Program, package};
+use xtask::capture::stdout_of;
+use xtask::release::{Platform, Program, package};
 
 /// A script that starts a container on each kind of weft's networks, and one that has nothing to do with weft.
 const CONTAINERS: &str = "systemctl enable --now weft

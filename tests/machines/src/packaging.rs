@@ -1,8 +1,8 @@
 //! The steps in which an image or the package takes the place of the service that was installed by hand.
 
 use super::{SERVICE_START_TIMEOUT, Site};
-use crate::release::{image, package};
-use crate::{project_root, static_program};
+use xtask::release::{image, package};
+use xtask::{project_root, static_program};
 
 /// The text that identifies the manual's code block for running the image.
 const RUN_IMAGE: &str = "docker run -d --name weft ";
@@ -33,8 +33,8 @@ impl Site<'_> {
     pub(super) fn released_image(&mut self) -> Result<(), String> {
         let last = self.machines.last().ok_or("there are no machines")?;
         last.upload(&image::router(&static_program()?)?, "weft/image.tar")?;
-        // The rule is needed only where bridges are filtered, and Docker 28 does not load the module for that.
-        last.sh("docker rm -f weft && modprobe br_netfilter && iptables -F DOCKER-USER")?;
+        // The rule is needed only where bridges are filtered, which Docker 28 does not switch on.
+        last.sh("docker rm -f weft && sysctl net.bridge.bridge-nf-call-iptables=1 && iptables -F DOCKER-USER")?;
         let load = concat!("docker load -i image.tar && docker tag weft:", env!("CARGO_PKG_VERSION"), " weft");
         let commands = self.manual.commands(RUN_IMAGE)?.replace("HOST1", "h1").replace("docker build -t weft .", load);
         last.sh(&format!("cd weft; export WEFT_PASSWORD={}; {commands}", self.password))?;

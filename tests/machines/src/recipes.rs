@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::machine::Machine;
 use super::manual::Manual;
-use crate::in_parallel;
+use xtask::in_parallel;
 
 /// The time that hosts or containers may take to answer on an emulated machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);

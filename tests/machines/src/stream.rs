@@ -1,7 +1,7 @@
 //! Measures the throughput between two machines, or between containers on them.
 
 use super::machine::Machine;
-use crate::iperf;
+use xtask::iperf;
 
 /// Returns the Mbit/s of a TCP stream from the first machine to an address on the second. `prefix` is put before
 /// `iperf3` on both, for example to enter a container; in it, `$N` is the machine's number.

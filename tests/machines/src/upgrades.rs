@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::Command;
 
 use super::machine::{Kernel, Lan, Machine};
-use crate::capture::stdout_of;
-use crate::release::package;
-use crate::{failed_at, project_root, static_program, test_list, write_file};
+use xtask::capture::stdout_of;
+use xtask::release::package;
+use xtask::{failed_at, nextest, project_root, static_program, write_file};
 
 /// Runs `upgrades.sh` with `count` upgrades on a Debian 13 machine.
 pub(super) fn run(count: usize) -> Result<(), String> {
     let package = package::deb(&static_program()?)?;
-    let helper = test_list::build_program("netns")?.path;
+    let helper = nextest::build_program("netns")?;
     let lan = Lan::new()?;
     let mut machine = Machine::new(&lan, 1, "trixie", Kernel::OwnWithCountingClock)?;
     machine.power_on()?;

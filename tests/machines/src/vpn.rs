@@ -7,7 +7,7 @@ use super::machine::{Kernel, Lan, Machine};
 use super::manual::Manual;
 use super::recipes::{IS_HEALTHY, TIMEOUT};
 use super::{IMPORT_BUSYBOX, image};
-use crate::in_parallel;
+use xtask::in_parallel;
 
 /// A script that counts the VXLAN packets which leave a machine outside WireGuard.
 const COUNT_LEAKS: &str = "nft 'table inet leaks { chain out { type filter hook postrouting priority 300; \
