@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 90
     strategy:
       matrix:
-        stage: [lint, readme, namespaces, engines, simulation]
+        stage: [lint, readme, engines]
     # The tasks take their tools from Debian. The tests create namespaces and cgroups and run Docker daemons, whose
     # storage cannot lie on the container's own overlay file system.
     container:

@@ -1,4 +1,4 @@
-# Simulates networks of hundreds of hosts, which takes too long for a release check.
+# Simulates networks of hundreds of hosts, which takes too long for the nightly run.
 name: Large networks
 
 on:

@@ -12,6 +12,9 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   build:
     runs-on: ubuntu-latest
     container: rust:1.100-bookworm
@@ -35,7 +38,7 @@ jobs:
           path: target/dist
 
   publish:
-    needs: [test, build]
+    needs: [test, nightly, build]
     runs-on: ubuntu-latest
     permissions:
       contents: write
