@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
-use support::programs::release;
 use support::{ensure, eventually, run};
 
 use super::joining::{attach_container, invite};
@@ -179,47 +178,6 @@ mod timed {
         lab.sh("host4", "weft stop; weft launch");
         lab.sh("host5", &format!("weft reset --force; weft launch {PASSWORD} host1"));
         wait_for_output(&lab, "host5", "weft debug connections", "weft invite");
-        lab.wait_for_ping("c4", "c3", PROPAGATION_TIMEOUT);
-    }
-
-    #[test]
-    #[ignore = "needs root and older releases"]
-    fn a_network_without_a_roster_is_upgraded_under_traffic_and_a_host_that_was_down_is_admitted() {
-        let release = release("0.2.0");
-        let lab = Lab::bare("upgrade-roster", 4, 1);
-        let run_release = |host: &str, script: &str| lab.sh(host, &script.replace("weft ", &format!("{release} ")));
-        run_release("host1", "weft launch; weft attach --name c1 netns:c1");
-        let line = run_release("host1", "weft invite --reusable");
-        for n in 2..=4 {
-            run_release(&format!("host{n}"), &format!("{line}weft attach --name c{n} netns:c{n}"));
-            lab.wait_for_ping("c1", &format!("c{n}"), PROPAGATION_TIMEOUT);
-        }
-        lab.wait_for_ping("c2", "c3", PROPAGATION_TIMEOUT);
-        lab.crash("host4");
-        wait_for_output(&lab, "host1", "weft check --local || true", "host4 is down");
-        let sink = lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]);
-        let stream = lab.helper("c2", &["flow", "c3", "7000"]);
-        let tasks = vec![start_steady(&lab, "c1", "query", "c3.weft.local")];
-
-        lab.sh("host2", "weft restart");
-        lab.sh("host1", "weft restart");
-        wait_for_output(&lab, "host2", "weft host list | grep ^host1", "admin");
-        let refusal = lab.exec("host1", &["weft", "admin", "rotate"]).failure(1);
-        assert!(refusal.contains("too old") && refusal.contains("host3"), "{refusal}");
-        lab.sh("host1", "weft service add web --port 80 --label app=web");
-        wait_for_output(&lab, "host3", "weft service list", "web");
-        lab.sh("host3", "weft restart");
-        wait_for_output(&lab, "host3", "weft host list | grep -c member", "2");
-        let refusal = lab.exec("host1", &["weft", "admin", "rotate"]).failure(1);
-        assert!(refusal.contains("does not list"), "{refusal}");
-        stop_without_failures(tasks);
-        assert_eq!(stream.end(), sink.wait());
-
-        run_release("host4", "weft launch");
-        lab.wait_for_ping("c4", "c2", RECONNECT_TIMEOUT);
-        lab.sh("host4", "weft restart");
-        wait_for_output(&lab, "host4", "weft host list | grep -c member", "3");
-        wait_for_output(&lab, "host1", "weft admin rotate 2>&1 || true", "is replaced");
         lab.wait_for_ping("c4", "c3", PROPAGATION_TIMEOUT);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{last_release, release};
+use support::programs::last_release;
 use support::{ensure, eventually};
 
 use super::certificates::wait_for_output;
@@ -125,18 +125,6 @@ fn a_restored_host_works_alone_names_the_others_and_is_content_when_they_return_
 }
 
 #[test]
-#[ignore = "needs root and older releases"]
-fn a_host_that_is_too_old_for_a_name_is_named_by_the_change_and_by_the_check() {
-    let lab = Lab::bare("old-names", 2, 0);
-    super::joining::launch_release(&lab, &release("0.3.0"), 2);
-    let name = "{apiVersion: weft/v1, kind: Name, metadata: {name: printer}, spec: {addresses: [192.0.2.7]}}";
-    let said = lab.sh("host1", &format!("weft restart; echo '{name}' | weft apply -f - 2>&1; ! weft check"));
-    assert_eq!(said.matches("host2 is too old").count(), 2, "{said}");
-    lab.sh("host2", "weft restart");
-    wait_until_healthy(&lab, "host1");
-}
-
-#[test]
 #[ignore = "needs root"]
 fn a_new_domain_a_scope_and_a_revocation_say_what_they_end() {
     let lab = Lab::up("ending", 2, 1, &[]);
@@ -180,43 +168,25 @@ fn a_recovery_by_a_host_that_was_away_names_the_newer_policy_until_it_is_applied
 #[test]
 #[ignore = "needs root and the last release"]
 fn an_upgrade_with_one_host_down_throughout_gives_no_address_twice() {
-    upgrade_with_one_host_down("upgrade-fleet", &last_release());
-}
-
-#[test]
-#[ignore = "needs root and older releases"]
-fn electors_stay_until_the_last_host_of_release_0_3_0_is_upgraded() {
-    let ranges = upgrade_with_one_host_down("old-fleet", &release("0.3.0"));
-    assert!(ranges.contains("electors"), "{ranges}");
-}
-
-/// Upgrades three hosts while a fourth is down, and then that one. Returns what `weft network ranges` printed in between.
-fn upgrade_with_one_host_down(name: &str, release: &str) -> String {
-    let lab = Lab::bare(name, 4, 0);
+    let release = last_release();
+    let lab = Lab::bare("upgrade-fleet", 4, 0);
     let hosts = ["host1", "host2", "host3", "host4"];
     let line =
         lab.sh("host1", &format!("{release} launch --ipalloc-range 10.32.0.0/25 >&2; {release} invite --reusable"));
     for host in &hosts[1..] {
-        lab.sh(host, &line.replacen("weft", release, 1));
+        lab.sh(host, &line.replacen("weft", &release, 1));
     }
     let mut given = hosts.map(|host| attach_new(&lab, host, 2)).concat();
     lab.crash("host4");
-    if release != last_release() {
-        // Release 0.3.0 forgets a host that is down, so its successor does not know which release that one runs.
-        let traces = "weft status peers | cat - /var/lib/weft/neighbours.json | grep -cF -e host4 -e 198.18.0.4";
-        wait_for_output(&lab, "host1", &format!("{traces} || true"), "0");
-    }
     for upgraded in &hosts[..3] {
         lab.sh(upgraded, "weft restart");
         given.extend(hosts[..3].iter().flat_map(|host| attach_new(&lab, host, 2)));
     }
     // host1 uses up its share of the range, and is granted more.
     given.extend(attach_new(&lab, "host1", 30));
-    let ranges = lab.sh("host1", "weft network ranges");
     lab.sh("host4", "weft launch");
     given.extend(attach_new(&lab, "host4", 2));
     assert_eq!(BTreeSet::from_iter(&given).len(), 58);
     wait_until_healthy(&lab, "host4");
     wait_for_output(&lab, "host1", "weft network ranges | grep -c electors || true", "0");
-    ranges
 }

@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::has_version;
 use support::{ensure, eventually, run};
 
 use super::certificates::{RECONNECT_TIMEOUT, wait_for_output};
@@ -18,17 +17,10 @@ pub(crate) fn invite(lab: &Lab, host: &str, flags: &str) -> String {
     lab.sh(host, &format!("weft invite {flags}")).trim().to_owned()
 }
 
-/// Starts a network of a released program on the first `hosts` hosts: by invitation, or with a password if it is older
-/// than 0.3.0. Those cannot read a roster, so only a host with a password can go back to them.
+/// Starts a network of a released program on the first `hosts` hosts, by invitation.
 pub(crate) fn launch_release(lab: &Lab, release: &str, hosts: u16) {
-    let reads_roster = !has_version(release, "0.1.0") && !has_version(release, "0.2.0");
-    let join = if reads_roster {
-        lab.sh("host1", &format!("{release} launch >&2; {release} invite --reusable")).replacen("weft", release, 1)
-    } else {
-        let launch = format!("{PASSWORD} {release} launch host1 host2");
-        lab.sh("host1", &launch);
-        launch
-    };
+    let join =
+        lab.sh("host1", &format!("{release} launch >&2; {release} invite --reusable")).replacen("weft", release, 1);
     for n in 2..=hosts {
         lab.sh(&format!("host{n}"), &join);
     }

@@ -1,7 +1,6 @@
 //! A command that changes the whole network names the hosts on which it has no effect.
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::release;
 use support::{ensure, eventually};
 
 const PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
@@ -53,20 +52,4 @@ fn a_network_wide_change_names_a_host_that_is_down() {
     let declined = lab.exec("host1", &["sh", "-c", on_terminal]);
     assert!(declined.stdout.contains("nothing was changed"), "{declined:?}");
     assert_warns(&lab, "weft revoke host3", "weft: host4 is down: ");
-}
-
-#[test]
-#[ignore = "needs root and older releases"]
-fn a_host_that_is_too_old_for_a_network_wide_change_is_named() {
-    let lab = Lab::bare("missed-old", 2, 1);
-    let old = release("0.1.0");
-    lab.ok("host1", &["env", PASSWORD, "weft", "launch"]);
-    lab.ok("host2", &["env", PASSWORD, &old, "launch", "host1"]);
-    lab.ok("host1", &["weft", "attach", "netns:c1"]);
-    eventually("host1 knows the version of host2", PROPAGATION_TIMEOUT, || {
-        let peers = lab.report("host1").router.peers;
-        let known = peers.iter().filter(|peer| peer.version.is_some()).count();
-        ensure(known == 2, format!("{peers:?}"))
-    });
-    assert_all_changes_warn(&lab, "host2 is too old");
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
-use support::programs::release;
 use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
@@ -102,17 +101,6 @@ fn assert_confined_to_scope(lab: &Lab, weft: &str) {
 #[ignore = "needs root"]
 fn a_scoped_host_gets_no_namespace_name_or_address_of_another() {
     assert_confined_to_scope(&Lab::bare("corner", 3, 1), "weft");
-}
-
-#[test]
-#[ignore = "needs root and older releases"]
-fn a_released_router_without_scope_support_is_still_confined_to_its_scope() {
-    let release = release("0.2.0");
-    let lab = Lab::bare("old-corner", 3, 1);
-    assert_confined_to_scope(&lab, &release);
-    let changed = lab.exec("host1", &["weft", "admin", "scope", "host3", "test,web"]);
-    assert!(changed.stderr.contains("too old to enforce scopes") && changed.stderr.contains("host3"), "{changed:?}");
-    wait_for_output(&lab, "host1", "weft host list", "test,web");
 }
 
 #[test]

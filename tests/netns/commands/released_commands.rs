@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{built, has_version, last_release, on_hosts, release, released};
+use support::programs::{built, has_version, last_release, on_hosts, released};
 use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
@@ -140,9 +140,7 @@ fn released_command_spellings_keep_their_exit_codes() {
 #[test]
 #[ignore = "needs root and the last release"]
 fn released_command_spellings_keep_their_output() {
-    // The first release printed less than the later ones.
-    let release = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0)).unwrap();
-    run_released_spellings(Some(&release));
+    run_released_spellings(Some(&last_release()));
 }
 
 /// Runs the commands of the releases before certificates, and compares what they print with the output of `release`.
@@ -225,19 +223,6 @@ fn ordinary_uses_end_as_with_the_last_release_except_for_its_listed_faults() {
     assert!(complaints.is_empty(), "{}", complaints.join("\n"));
 }
 
-#[test]
-#[ignore = "needs root and older releases"]
-fn the_table_finds_what_release_0_4_0_broke() {
-    let (before, after) = play_with_both("older", &release("0.3.0"), &release("0.4.0"));
-    let steps = steps();
-    let outcomes = steps.iter().zip(before.iter().zip(&after));
-    let differing = outcomes.filter(|(_, (before, after))| differs(before, after));
-    let found = Vec::from_iter(differing.filter_map(|(step, _)| step.fault_of("0.4.0"))).join("\n");
-    for subject in ["multicast", "stolen host", "password", "interface name", "host bits"] {
-        assert!(found.contains(subject), "{subject} is not among:\n{found}");
-    }
-}
-
 /// A line of `released_behaviour.txt`.
 #[derive(Debug)]
 struct Step {
@@ -250,10 +235,6 @@ struct Step {
 }
 
 impl Step {
-    fn fault_of(&self, release: &str) -> Option<&'static str> {
-        self.remark.strip_prefix(release)
-    }
-
     /// Returns whether the remark begins with this program's version.
     fn is_fault_of(&self, program: &str) -> bool {
         self.remark.split_once(' ').is_some_and(|(version, _)| has_version(program, version))

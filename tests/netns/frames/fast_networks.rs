@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, shared_file};
-use support::programs::release;
+use support::programs::last_release;
 use support::{ensure, eventually};
 
 use super::fast_datapath::{FASTDP_TIMEOUT, TRUST_LAN, count_lost_pings, drop_on_lan, stop_dropping};
@@ -57,11 +57,11 @@ fn a_network_travels_in_clear_only_while_both_hosts_list_it() {
 }
 
 #[test]
-#[ignore = "needs root and release 0.4.0"]
-fn release_0_4_0_gets_other_networks_sealed_until_it_is_upgraded_and_told_otherwise() {
+#[ignore = "needs root and the last release"]
+fn the_last_release_gets_other_networks_sealed_until_it_is_told_otherwise() {
     let lab = Lab::bare("fastold", 3, 0);
     lab.launch(2, &ALL_FAST);
-    let old = release("0.4.0");
+    let old = last_release();
     lab.sh("host3", &format!("{old} join {} {}", lab.invite(&[]), TRUST_LAN.join(" ")));
     for (host, program) in [(1, "weft"), (2, "weft"), (3, &*old)] {
         attach_to_networks(&lab, host, program);
@@ -72,10 +72,7 @@ fn release_0_4_0_gets_other_networks_sealed_until_it_is_upgraded_and_told_otherw
     assert!(link.contains("gso_max_segs 65535"), "super-frames are sized for the router: {link}");
     wait_for_capture(&lab, 3, &[]);
 
-    lab.sh("host3", "weft restart");
-    wait_for_fast_networks(&lab, "host3", "default");
-    wait_for_capture(&lab, 3, &[]);
-    lab.sh("host3", "weft settings set fastdp-networks all");
+    lab.sh("host3", &format!("{old} settings set fastdp-networks all"));
     wait_for_capture(&lab, 3, &NETWORKS);
 }
 

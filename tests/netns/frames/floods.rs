@@ -1,7 +1,7 @@
 //! What one container floods costs only those who have asked for it.
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{last_release, release};
+use support::programs::last_release;
 use support::{ensure, eventually};
 
 use crate::admission::joining::launch_release;
@@ -73,16 +73,6 @@ fn a_host_of_the_last_release_gets_only_the_groups_of_its_listeners() {
     lab.sh("host2", &format!("{release} attach netns:c2"));
     let _listener = lab.helper("c2", &["udp-hear", "239.1.1.1", "7001"]);
     wait_for_reach(&lab, "239.1.1.1", [("c2", true), ("host3", false)]);
-}
-
-#[test]
-#[ignore = "needs root and older releases"]
-fn a_host_of_release_0_3_0_gets_all_groups() {
-    let lab = Lab::bare("old-groups", 3, 1);
-    launch_release(&lab, &release("0.3.0"), 3);
-    lab.sh("host1", "weft restart; weft attach netns:c1");
-    lab.sh("host3", "weft restart");
-    wait_for_reach(&lab, "239.1.1.1", [("host2", true), ("host3", false)]);
 }
 
 #[test]

@@ -314,7 +314,7 @@ fn is_arp_request_for(frame: &[u8], addr: &str) -> bool {
 fn a_bridge_does_not_forget_a_container_that_is_silent() {
     let lab = Lab::up("silent", 1, 1, &[]);
     let mac = lab.mac("c1").to_string();
-    // Delete the static entry, which containers attached by an earlier release do not have.
+    // Delete the static entry, so that the router has to restore it.
     let forget = "port=$(basename /sys/class/net/weftpl*); bridge fdb del $0 dev $port master";
     lab.ok("host1", &["sh", "-ec", forget, &mac]);
     eventually("the MAC has a static entry at its port", PROPAGATION_TIMEOUT * 2, || {

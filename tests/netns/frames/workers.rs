@@ -1,7 +1,7 @@
 //! All networks share the workers, and a flow stays on one.
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics};
-use support::programs::{last_release, release};
+use support::programs::last_release;
 use support::{ensure, eventually};
 
 use super::traffic::{assert_transfer, link_local};
@@ -79,17 +79,7 @@ mod timed {
     #[test]
     #[ignore = "needs root and the last release"]
     fn four_workers_take_over_all_networks_from_the_last_release_without_loss() {
-        take_over_with_four_workers("last-workers", &last_release());
-    }
-
-    #[test]
-    #[ignore = "needs root and older releases"]
-    fn four_workers_take_over_all_networks_from_release_0_3_0_without_loss() {
-        take_over_with_four_workers("old-workers", &release("0.3.0"));
-    }
-
-    fn take_over_with_four_workers(name: &str, release: &str) {
-        let lab = two_networks(name, release, 4);
+        let lab = two_networks("last-workers", &last_release(), 4);
         let pings = PAIRS.map(|(client, _, address)| start_steady(&lab, client, "ping", address));
         for host in ["host1", "host2", "host1"] {
             lab.sh(host, "weft restart");

@@ -394,11 +394,6 @@ mod timed {
             for (n, host) in [(1, "host1"), (2, "host2")] {
                 lab.sh(host, &format!("{release} attach --name c{n} netns:c{n}"));
             }
-            // A release that can hand over is replaced under traffic, and takes over again at the end.
-            let can_hand_over = lab.exec("host1", &[&release, "restart", "--help"]).code == Some(0);
-            if !can_hand_over {
-                lab.ok("host1", &["weft", "restart"]);
-            }
             lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
             let terminations_before = connection_terminations(&lab, "host2");
             let tasks = vec![
@@ -409,9 +404,6 @@ mod timed {
                 lab.ok("host1", &["weft", "restart"]);
             }
             assert_eq!(lab.report("host1").version, env!("CARGO_PKG_VERSION"));
-            if can_hand_over {
-                lab.ok("host1", &[&release, "restart"]);
-            }
             stop_without_failures(tasks);
             assert_eq!(connection_terminations(&lab, "host2"), terminations_before);
         }

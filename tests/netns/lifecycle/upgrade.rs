@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::programs::{built, released};
-use support::{Helper, ensure, eventually, run};
+use support::{Helper, ensure, eventually};
 
 use crate::admission::joining::{PASSWORD, launch_release};
 use crate::load::{HOSTS, Load};
@@ -28,7 +28,7 @@ fn the_version_includes_the_commit_when_built_from_a_git_clone() {
     assert_eq!(lab.ok("host1", &["weft", "version"]).trim_end(), expected);
 }
 
-/// Release 0.1.0 does not wait for a TAP with several queues that is still in use. It does wait for the lock.
+/// A new router waits for the lock, and must then find the TAP free.
 #[test]
 #[ignore = "needs root"]
 fn a_router_that_is_slow_to_exit_keeps_its_state_locked_as_long_as_its_tap() {
@@ -49,10 +49,6 @@ fn upgrade_and_downgrade(release: &str) {
             lab.ok(&host, &[program, "stop"]);
             // The last host's TAP changes between one queue and several.
             let threads = format!("WEFT_THREADS={}", if n == HOSTS { 2 } else { 1 });
-            if n == HOSTS && program != built() {
-                // As CHANGELOG.md notes, release 0.1.0 sometimes fails to replace a TAP with several queues.
-                lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
-            }
             lab.ok(&host, &["env", &threads, PASSWORD, program, "launch", "host1", "host2"]);
             eventually("all its connections are established", PROPAGATION_TIMEOUT * 2, || {
                 let shown = lab.ok(&host, &[program, "status", "connections"]);
@@ -72,10 +68,7 @@ const OFFICE: &str = "10.9.0.1";
 #[test]
 #[ignore = "needs root and the last release"]
 fn objects_and_their_connections_outlast_an_upgrade() {
-    let mut programs = released();
-    programs.retain(|program| run(Command::new(program).args(["service", "--help"])).code == Some(0));
-    assert!(!programs.is_empty(), "WEFT_RELEASED names no release that has objects");
-    for release in programs {
+    for release in released() {
         println!("from {release}");
         upgrade_with_objects(release);
     }

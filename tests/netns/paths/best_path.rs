@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, connections, reach};
-use support::programs::{built, has_version, last_release, release, released};
+use support::programs::{built, last_release};
 use support::{ensure, eventually};
 use weft_api::report::Reach;
 
@@ -231,20 +231,12 @@ fn connections_are_spread_over_lanes_unless_a_firewall_passes_only_one() {
     assert_eq!(connection_terminations(&lab, "host1"), 0);
 }
 
-/// A router without link costs makes all peers route by hop count, and a router without lanes is sent none.
 #[test]
 #[ignore = "needs root and the last release"]
 fn a_released_router_is_reached_beside_a_link_over_tcp() {
-    // The first 0.2.0 supports neither, and has no certificates.
-    for program in released().iter().filter(|program| !has_version(program, "0.1.0")) {
-        reach_released_router(program);
-    }
-}
-
-fn reach_released_router(program: &str) {
     let lab = Lab::bare("mixed-paths", 3, 1);
     drop_at_host2(&lab, "ip saddr 198.18.0.1 meta l4proto udp");
-    for (n, program) in (1..).zip([built(), built(), program]) {
+    for (n, program) in (1..).zip([built(), built(), &last_release()]) {
         let script = format!(
             "{program} launch {PASSWORD} host1; {program} attach netns:c{n}; {program} dns-add --name c{n} netns:c{n}"
         );
@@ -296,19 +288,10 @@ mod timed {
     #[test]
     #[ignore = "needs root and the last release"]
     fn a_tcp_link_of_the_last_release_is_handed_over_without_loss_and_can_change_paths() {
-        hand_over_tcp_link("paths-upgrade", &last_release());
-    }
-
-    #[test]
-    #[ignore = "needs root and older releases"]
-    fn a_tcp_link_of_release_0_3_0_is_handed_over_without_loss_and_can_change_paths() {
-        hand_over_tcp_link("old-paths", &release("0.3.0"));
-    }
-
-    fn hand_over_tcp_link(name: &str, release: &str) {
-        let lab = Lab::bare(name, 2, 1);
+        let release = last_release();
+        let lab = Lab::bare("paths-upgrade", 2, 1);
         drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
-        launch_release(&lab, release, 2);
+        launch_release(&lab, &release, 2);
         for n in [1, 2] {
             lab.sh(&format!("host{n}"), &format!("{release} attach --name c{n} netns:c{n}"));
         }
