@@ -303,7 +303,7 @@ pub(super) async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>
     docker_ports::give_up_all(&links).await?;
 
     let mut notes = Vec::new();
-    // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.
+    // Close the VXLAN's port before removing its guard.
     for link in [args.vxlan.as_str(), bridge, args.tap.as_str()] {
         if !ownership::remove(&links, link).await? {
             notes.push(format!("the link {link} stays: weft did not make it; `ip link delete {link}` removes it"));
@@ -477,8 +477,10 @@ mod tests {
                 links.add_bridge(bridge).await.unwrap();
             }
             links.add_veth("weftpl012345678", "ethwe").await.unwrap();
-            // As the first release left them.
             drop(Tap::attach("weft-tap").unwrap());
+            for link in ["weft", "weft-tap"] {
+                links.set_alias(link, &weft_linux::switch::bridge::default_network_alias("weft")).await.unwrap();
+            }
             enslave_tap(&links, "weft-tap", "weft").await.unwrap();
             let dns = Ipv4Addr::new(169, 254, 67, 83);
             let pool = "10.32.0.0/12".parse().unwrap();

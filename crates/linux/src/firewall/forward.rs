@@ -148,11 +148,6 @@ fn remove_rules(bridge: &str, classes: &[Traffic]) {
     nft::remove(bridge, classes);
 }
 
-/// Removes all but one copy of each rule, of which an earlier release may have added many.
-pub(crate) fn remove_duplicates(bridge: &str) {
-    nft::remove_duplicates(bridge);
-}
-
 /// Returns the bridges that weft's accept rules name, whether or not those bridges exist.
 pub fn bridges() -> BTreeSet<String> {
     let mut bridges = BTreeSet::new();

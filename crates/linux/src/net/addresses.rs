@@ -280,8 +280,6 @@ pub(crate) struct HostAddress {
     /// The index of the link that has the address.
     pub(crate) index: u32,
     pub(crate) cidr: Cidr,
-    /// True if the kernel adds a route to the address's subnet.
-    pub(crate) has_route: bool,
     /// True for a temporary IPv6 address (RFC 8981), which ends within days.
     pub(crate) is_temporary: bool,
     /// The address's remaining lifetime; `None` if it is permanent.
@@ -296,10 +294,9 @@ impl HostAddress {
             None | Some(u32::MAX) => None,
             Some(seconds) => Some(Duration::from_secs(seconds.into())),
         };
-        let has_route = !flags.is_some_and(|flags| flags.contains(AddressFlags::NoPrefixRoute));
         // IPv6 gives this flag of IPv4 another meaning.
         let is_temporary = cidr.addr().is_ipv6() && flags.is_some_and(|flags| flags.contains(AddressFlags::Secondary));
-        Some(Self { index: message.header.index, cidr, has_route, is_temporary, remaining_lifetime: valid })
+        Some(Self { index: message.header.index, cidr, is_temporary, remaining_lifetime: valid })
     }
 }
 

@@ -55,9 +55,6 @@ impl Reconcile for Filter {
         for removed in previous.internal_bridges.difference(&spec.internal_bridges) {
             forward::remove(removed);
         }
-        for new in spec.bridges.difference(&previous.bridges) {
-            forward::remove_duplicates(new);
-        }
 
         let expose_result = match &spec.exposed {
             Some(exposed) => self.expose(exposed).await,

@@ -58,8 +58,8 @@ pub fn list_beside(socket: &Path) -> PathBuf {
     socket.with_file_name(LIST_FILE)
 }
 
-/// Creates a symlink at `link_path` to the list of joined bridges in a state directory. A list that an older version
-/// left at `link_path` is moved there.
+/// Creates a symlink at `link_path` to the list of joined bridges in a state directory. A list that is at
+/// `link_path` itself, because that was in the state directory before, is moved there.
 ///
 /// # Errors
 /// If one of the two directories cannot be written to; then nothing is lost.
@@ -279,7 +279,7 @@ mod tests {
         let run = tempfile::tempdir().unwrap();
         let state = tempfile::tempdir().unwrap();
         let link_path = list_beside(&run.path().join("weft.sock"));
-        // Older routers kept the list beside the socket.
+        // The socket's directory was the state directory before.
         fs::write(&link_path, "docker0\n").unwrap();
         let docker = BTreeSet::from(["docker0".to_owned()]);
         for _ in 0..2 {

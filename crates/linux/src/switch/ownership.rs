@@ -1,19 +1,16 @@
 //! Identifies the links that weft created on this host. No others are changed, taken over or deleted.
 //!
-//! weft marks its links with an alias, which `ip link` shows. The first release did not mark the default network's
-//! links; those are recognised by their unusual MTU.
+//! weft marks its links with an alias, which `ip link` shows.
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_api::Cidr;
 
-use crate::net::links::{alias_of, is_ipv6_address_generation_disabled, is_kind, mac_of, master_of, mtu_of, name_of};
+use crate::net::links::{alias_of, is_kind, mac_of, master_of, name_of};
 use crate::switch::bridge::{BridgeConfig, BridgeError};
 use crate::{Netlink, NetlinkError};
 
 /// The prefixes of the aliases that weft sets on its bridges and on the router's ports.
 const ALIAS_PREFIXES: [&str; 2] = ["weft: ", "weft network beside "];
-/// The MTU of the first release's TAP, and of its VXLAN.
-static FIRST_RELEASE_MTUS: [(InfoKind, u32); 2] = [(InfoKind::Tun, 65_521), (InfoKind::Vxlan, 65_535)];
 
 /// Returns whether weft created the bridge, TAP or VXLAN of this name; `None` if there is no such link.
 ///
@@ -21,8 +18,7 @@ static FIRST_RELEASE_MTUS: [(InfoKind, u32); 2] = [(InfoKind::Tun, 65_521), (Inf
 /// If the kernel does not list its links.
 pub async fn is_ours(netlink: &Netlink, name: &str) -> Result<Option<bool>, NetlinkError> {
     let links = netlink.all_links().await?;
-    let found = links.iter().find(|link| name_of(link) == name);
-    Ok(found.map(|link| is_created_by_weft(link, &links)))
+    Ok(links.iter().find(|link| name_of(link) == name).map(is_marked))
 }
 
 /// Removes a bridge, TAP or VXLAN if weft created it. Returns whether the name is free afterwards.
@@ -49,7 +45,7 @@ pub async fn refuse_foreign(netlink: &Netlink, config: &BridgeConfig, tap: &str)
         links.iter().any(|link| {
             name_of(link) == name
                 && is_kind(link, &kind)
-                && !is_created_by_weft(link, &links)
+                && !is_marked(link)
                 && mac_of(link) != Some(config.mac)
                 && !is_unused(link, &links, &addresses)
         })
@@ -74,24 +70,9 @@ fn is_unused(link: &LinkMessage, links: &[LinkMessage], addresses: &[(u32, Cidr)
         && mac_of(link).is_some()
 }
 
-/// Returns whether a TAP, VXLAN or bridge is marked as weft's: by its alias, or by the MTU that the first release set.
+/// Returns whether a TAP, VXLAN or bridge is marked as weft's by its alias.
 pub(crate) fn is_marked(link: &LinkMessage) -> bool {
-    match alias_of(link) {
-        Some(alias) => ALIAS_PREFIXES.iter().any(|prefix| alias.starts_with(prefix)),
-        None => is_of_first_release(link),
-    }
-}
-
-/// Returns whether weft created a link. A bridge of the first release has no mark, and is recognised by its ports.
-fn is_created_by_weft(link: &LinkMessage, links: &[LinkMessage]) -> bool {
-    let mut ports = links.iter().filter(|port| master_of(port) == Some(link.header.index));
-    is_marked(link) || alias_of(link).is_none() && ports.any(is_of_first_release)
-}
-
-fn is_of_first_release(link: &LinkMessage) -> bool {
-    alias_of(link).is_none()
-        && FIRST_RELEASE_MTUS.iter().any(|(kind, mtu)| is_kind(link, kind) && mtu_of(link) == Some(*mtu))
-        && is_ipv6_address_generation_disabled(link)
+    alias_of(link).is_some_and(|alias| ALIAS_PREFIXES.iter().any(|prefix| alias.starts_with(prefix)))
 }
 
 #[cfg(test)]
@@ -116,7 +97,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_foreign_bridge_is_refused_and_one_of_an_earlier_release_is_accepted() {
+    fn a_foreign_bridge_is_refused_and_a_marked_one_is_accepted() {
         testing::in_namespace(async |netlink, _| {
             let check = async || refuse_foreign(&netlink, &config(), "weft-tap").await;
             check().await.unwrap();
@@ -131,9 +112,10 @@ mod tests {
             check().await.unwrap();
             netlink.set_alias("weft", "weft uplink").await.unwrap();
             check().await.unwrap_err();
-            netlink.set_alias("weft", "").await.unwrap();
-            // The links as the first release leaves them, whether or not the peer's state survives.
             let tap = Tap::attach("weft-tap").unwrap();
+            for link in ["weft", "weft-tap"] {
+                netlink.set_alias(link, &default_network_alias("weft")).await.unwrap();
+            }
             enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
             drop(tap);
             check().await.unwrap();

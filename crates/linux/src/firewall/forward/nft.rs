@@ -144,29 +144,6 @@ pub(super) fn remove(bridge: &str, classes: &[Traffic]) {
     }
 }
 
-/// Removes duplicates of a bridge's iptables rules: release 0.1.0 added one every second if it could not list them.
-pub(super) fn remove_duplicates(bridge: &str) {
-    for family in xtables::FAMILIES {
-        let chain = Chain {
-            family: family.in_nftables(),
-            table: xtables::TABLE.to_owned(),
-            name: xtables::DOCKER_USER.into(),
-            drops: false,
-        };
-        let mut rules = chain.rules().unwrap_or_default();
-        for rule in &mut rules {
-            rule.terms.retain(|term| *term != Term::Comment);
-        }
-        for class in [Traffic::Across, Traffic::From, Traffic::To] {
-            let mut ours = matches(bridge, class);
-            ours.extend([Term::Counter, Term::Verdict(Verdict::Accept)]);
-            let surplus = rules.iter().filter(|rule| rule.terms == ours).skip(1);
-            // If one of the duplicates was deleted meanwhile, the others stay until the next start.
-            let _ = chain.delete(surplus.map(|rule| rule.handle));
-        }
-    }
-}
-
 /// Returns the bridges that weft's nftables rules name.
 pub(super) fn bridges() -> BTreeSet<String> {
     let chains = chains(Hook::Forward).unwrap_or_default();

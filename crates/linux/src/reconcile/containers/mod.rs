@@ -190,8 +190,7 @@ impl Containers {
         }
     }
 
-    /// Pins the bridge's entry for a container's MAC, as attaching does. A replugged port lacks one, and so does a
-    /// port of an earlier release.
+    /// Pins the bridge's entry for a container's MAC, as attaching does. A replugged port lacks one.
     async fn ensure_fdb_entry(&self, name: &str, spec: &desired::Containers) {
         let bridge = self.containers.get(name).and_then(|container| container.port.bridge.as_ref());
         let (Some(bridge), Some(port)) = (bridge, spec.ports.get(name)) else {

@@ -304,11 +304,6 @@ impl Gateways {
             let (link, cidr) = &address;
             let addr = cidr.addr();
             let is_new = !self.temporary.contains(&address);
-            // Release 0.2.0 added the address with a route in the main table, which a renewal does not remove. That
-            // route is needed until the second round, when the routes that replace it are in place.
-            if !is_new && host_routes.has_temporary_with_route(*cidr) {
-                self.netlink.del_address(link, *cidr).await.map_err(|error| error.to_string())?;
-            }
             match self.netlink.add_temporary_address(link, *cidr, GATEWAY_ADDRESS_LIFETIME).await {
                 // A network that is being removed must not cost the others their gateway.
                 Err(_) if instance.elsewhere.values().any(|bridge| bridge == link) => continue,

@@ -70,17 +70,6 @@ impl HostRoutes {
         self.addresses.iter().any(|address| address.cidr.addr() == addr && is_temporary(address))
     }
 
-    /// Returns whether the host has this IPv4 address as a gateway's, together with a route to its subnet.
-    pub(super) fn has_temporary_with_route(&self, cidr: Cidr) -> bool {
-        let addr = cidr.addr();
-        addr.is_ipv4()
-            && cidr.prefix() < 32
-            && self
-                .addresses
-                .iter()
-                .any(|address| address.cidr.addr() == addr && address.has_route && is_temporary(address))
-    }
-
     /// Finds the path by which a gateway's packets leave. An error says why they cannot, and what to do.
     pub(super) async fn uplink(&self, gateway: &Gateway, neighbours: &mut Neighbours) -> Result<Uplink, String> {
         let spec = gateway.spec();

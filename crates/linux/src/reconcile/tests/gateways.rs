@@ -81,14 +81,11 @@ fn a_host_has_a_gateways_addresses_only_while_it_is_active() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
+fn the_route_to_containers_stays_out_of_the_main_table_and_outlasts_a_restart() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
-        // The gateway's addresses as release 0.2.0 leaves them.
         sh("ip link add eth0 up type veth peer name far; ip link set far up; ip address add 192.0.2.1/24 dev eth0
-            ip route add default dev eth0
-            ip address add 10.32.0.9/12 dev weft valid_lft 8 preferred_lft 0
-            ip address add 192.0.2.7/32 dev eth0 valid_lft 8 preferred_lft 0");
+            ip route add default dev eth0");
         set(&mut host, true).await;
         until("the host keeps its own route", async || sh("ip route get 10.33.0.5").contains("eth0")).await;
         let marked = "ip route get 10.33.0.5 mark 0x8000000";
