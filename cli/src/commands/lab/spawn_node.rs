@@ -100,8 +100,7 @@ pub(super) fn read_line(from: &mut impl BufRead) -> Result<String> {
 pub(crate) fn is_init_of(line: &[u8], node: Node) -> bool {
     let words: Vec<_> = line.split(|byte| *byte == 0).collect();
     let node = node.to_string();
-    // A lab that an earlier release brought up may still run, and there the subcommand was `be`.
-    matches!(words.get(1..4), Some([b"lab", b"run-as" | b"be", name]) if *name == node.as_bytes())
+    matches!(words.get(1..4), Some([b"lab", b"run-as", name]) if *name == node.as_bytes())
         && words.contains(&b"--inside".as_slice())
 }
 

@@ -249,7 +249,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
             (record, snapshot)
         }
         (_, Some(other)) => bail!(other.advice()),
-        (Some(record), None) => {
+        (Some(_), None) => {
             if !caller.client.network().await.is_ok_and(|network| network.bridge == BRIDGE) {
                 return Ok(false);
             }
@@ -257,9 +257,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
                 caller.output.note("this host has moved to weft already");
                 return Ok(true);
             }
-            // Release 0.2.0 kept no journal. Its router, which gives out no addresses yet, has the names.
-            let first_host = first_host.map(str::to_owned);
-            (record, WeaveSnapshot { first_host, multicast_route: true, ..WeaveSnapshot::default() })
+            bail!("this host is half moved, and the journal of that step is missing: finish the move with weft 0.5.0");
         }
     };
     if announce(caller, &Plan::of_resumed(&snapshot.residents), dry_run)? {
