@@ -69,10 +69,7 @@ pub fn answer(
     is_elsewhere: impl Fn(IpAddr) -> bool,
     rng: &mut impl Rng,
 ) -> QueryAction {
-    answer_by(query, transport, view, rng, |query| {
-        let found = find(query, view, query.wants_own_names(), is_elsewhere);
-        found.or(query.wants_own_names().then_some(Lookup::Refused(Code::Refused)))
-    })
+    answer_by(query, transport, view, rng, |query| find(query, view, false, is_elsewhere))
 }
 
 /// Answers a raw query with the result of `look_up`, or forwards it if there is none.

@@ -123,12 +123,8 @@ mod tests {
     use hickory_proto::op::{self, Message};
     use hickory_proto::rr::{self, RecordType};
     use proptest::prelude::*;
-    use rand_chacha::ChaCha20Rng;
-    use rand_core::SeedableRng;
-    use weft_wire::PeerName;
 
     use super::*;
-    use crate::{Client, Name, NameTable, QueryAction, View, answer};
 
     #[test]
     fn queries_are_classified_as_addresses_in_domain_reverse_or_other() {
@@ -141,26 +137,6 @@ mod tests {
             ("1.0.32.10.in-addr.arpa.", RecordType::PTR, Question::Reverse([10, 32, 0, 1].into())),
         ] {
             assert_eq!(Question::of(&query(name, kind), &domain()), expected, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_query_for_own_names_is_refused_unless_the_name_is_in_the_domain_or_project() {
-        let table = NameTable::new(PeerName::from_bytes([2; 6]));
-        let domain = domain();
-        let names = std::sync::Arc::new([Name::new("db", &domain).unwrap()].into());
-        let client = Client::Member { project: "shop".to_owned(), names };
-        let view = View { table: &table, domain: &domain, ttl: 1, client: Some(&client) };
-        for (name, expected) in [
-            ("printer.", Outcome::Refused),
-            ("example.org.", Outcome::Refused),
-            ("printer.weft.local.", Outcome::NoName),
-            ("db.", Outcome::NoName),
-        ] {
-            let mut query = query(name, RecordType::A);
-            query[3] |= flag::OWN_NAMES.to_be_bytes()[1];
-            let answer = answer(&query, Transport::Udp, &view, |_| false, &mut ChaCha20Rng::seed_from_u64(0));
-            assert!(matches!(&answer, QueryAction::Reply { bytes, .. } if Outcome::of(bytes) == expected), "{name}");
         }
     }
 

@@ -81,11 +81,6 @@ impl<'a> Query<'a> {
         Self::body(header, records, bytes).ok_or(QueryError::Malformed(header))
     }
 
-    /// Returns whether the sender has another resolver for the names that weft does not have.
-    pub(crate) fn wants_own_names(&self) -> bool {
-        self.header.flags & flag::OWN_NAMES != 0
-    }
-
     /// Returns the size of the largest reply to send over a transport.
     pub(crate) fn limit(&self, transport: Transport) -> u16 {
         match transport {
@@ -161,8 +156,6 @@ pub(crate) mod flag {
     pub(crate) const TRUNCATED: u16 = 0x0200;
     pub(crate) const RECURSION_DESIRED: u16 = 0x0100;
     pub(crate) const RECURSION_AVAILABLE: u16 = 0x0080;
-    /// The reserved bit, by which the Docker plugin of release 0.3.0 asks to be refused the names that weft lacks.
-    pub(crate) const OWN_NAMES: u16 = 0x0040;
     pub(crate) const CHECKING_DISABLED: u16 = 0x0010;
     pub(crate) const RCODE: u16 = 0x000f;
 }
