@@ -144,8 +144,7 @@ pub struct GatewayStatus {
 
 /// The reason why a host cannot or should not be active for a gateway.
 ///
-/// The text travels in gossip and in the handover, and the hosts of release 0.2.0 act on it, so it must not be
-/// reworded. Earlier releases take any such text as a reason not to be active for the gateway.
+/// The text travels in gossip and in the handover, and other hosts act on it, so it must not be reworded.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayFault {
     /// The host can be active, but any host with a specific route to the destination is preferred.

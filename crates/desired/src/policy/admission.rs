@@ -37,13 +37,9 @@ pub fn admit<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Result<Vec<P
     Ok(policies)
 }
 
-/// Reads a manifest, and checks that its name and its length allow it to be published.
+/// Reads a manifest, and checks that its length allows it to be published.
 pub(crate) fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
     let policy = Policy::new(manifest.clone())?;
-    if policy.id.is_dry_run() {
-        let cause = "the policy name dry-run is reserved for --dry-run: choose another name";
-        return Err(ManifestError::at(NAME_PATH, cause));
-    }
     crate::check_length(&policy.to_json().to_string()).map_err(|error| ManifestError::at(&[], error))?;
     Ok(policy)
 }
@@ -68,14 +64,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_name_and_an_oversized_manifest_are_rejected() {
+    fn an_oversized_manifest_is_rejected() {
         let rules = vec![json!({ "ports": [{ "port": 80 }] }); 200];
-        for (name, spec, cause) in
-            [("dry-run", json!({}), "reserved"), ("long", json!({ "ingress": rules }), "split it")]
-        {
-            let manifest = json!({ "metadata": { "name": name }, "spec": spec });
-            let error = admit([&manifest]).unwrap_err().error.to_string();
-            assert!(error.contains(cause), "{error}");
-        }
+        let manifest = json!({ "metadata": { "name": "long" }, "spec": { "ingress": rules } });
+        let error = admit([&manifest]).unwrap_err().error.to_string();
+        assert!(error.contains("split it"), "{error}");
     }
 }

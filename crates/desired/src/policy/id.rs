@@ -44,11 +44,6 @@ impl PolicyId {
         self.namespace == CLUSTER
     }
 
-    /// Returns whether this is the id under which release 0.2.0 publishes the selector of a dry run.
-    pub fn is_dry_run(&self) -> bool {
-        self.name == DRY_RUN
-    }
-
     /// Returns the policy's name within its namespace.
     pub fn name(&self) -> &str {
         &self.name
@@ -87,7 +82,5 @@ fn is_name(text: &str) -> bool {
 
 /// The namespace part of a cluster-wide policy's id. No real namespace can have this name.
 const CLUSTER: &str = "_cluster";
-/// The name of a dry-run policy, which only tests its selector.
-const DRY_RUN: &str = "dry-run";
 /// The maximum length in bytes of the name of a policy or namespace, as for objects in Kubernetes.
 const MAX_NAME: usize = 253;

@@ -516,17 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dry_run_of_release_0_2_0_asks_for_labels_and_isolates_nobody() {
-        let selector = json!({ "matchExpressions": [{ "key": "a", "operator": "Exists" }] });
-        let spec = json!({ "podSelector": selector, "policyTypes": [] });
-        let dry_run = Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
-        assert!(dry_run.selects(&Labels::from([("a".to_owned(), "1".to_owned())]), &Namespaces::new()));
-        assert!(!dry_run.selects(&Labels::new(), &Namespaces::new()) && !dry_run.isolates());
-    }
-
-    #[test]
     fn empty_policy_types_are_published_as_absent() {
-        // Earlier releases isolate nothing for an empty list.
         let policy = with_spec(json!({ "policyTypes": [] })).unwrap();
         assert_eq!(policy.to_json()["spec"], json!({ "podSelector": {} }));
     }

@@ -8,7 +8,7 @@ use super::{
     Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Peer, Policy, Port, PortRef, Spec, VERSION,
     cluster,
 };
-use crate::policy::field::{Field, Origin, ReadResult};
+use crate::policy::field::{Field, ReadResult};
 use crate::policy::id::PolicyId;
 use crate::policy::selector::{DEFAULT_NAMESPACE, Selector};
 
@@ -30,11 +30,10 @@ pub(super) fn policy(manifest: &Field<'_>) -> ReadResult<Policy> {
     }
     let [pod_selector, types, ingress, egress] = spec.fields(["podSelector", "policyTypes", "ingress", "egress"])?;
     let types = types.optional(directions)?;
-    // To Kubernetes an empty list is an absent one. Only in the published policy of a dry run does it isolate nothing.
-    let is_dry_run = id.is_dry_run() && manifest.origin == Origin::Stored;
+    // To Kubernetes an empty list is an absent one.
     let spec = Spec {
         pod_selector: Selector::read(&pod_selector)?,
-        policy_types: types.filter(|types| is_dry_run || !types.is_empty()),
+        policy_types: types.filter(|types| !types.is_empty()),
         ingress: ingress.optional(|rules| rules.list(ingress_rule))?,
         egress: egress.optional(|rules| rules.list(egress_rule))?,
     };
