@@ -13,8 +13,7 @@
 //!  Sync, nonce REMOVED                      -> (nothing)               | Ring, nonce REMOVED, to every peer
 //! ```
 //!
-//! The `Sync` messages of this protocol carry a digest that no ring has. So a router that does not know their meaning
-//! answers with its own ring, and the pool stays as long as there is such a router.
+//! The `Sync` messages of this protocol carry a digest that no ring has.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -260,11 +259,4 @@ pub(crate) fn unknown_pool_action(bytes: &[u8], pool: Subnet) -> UnknownPoolActi
         Ok(Message::Sync { nonce: REMOVED, .. } | Message::Same { .. }) => UnknownPoolAction::Ignore,
         Ok(_) | Err(_) => UnknownPoolAction::Join,
     }
-}
-
-/// Returns whether a message may belong to the removal protocol, which older routers do not know.
-#[cfg(test)]
-pub(crate) fn is_about_removal(bytes: &[u8]) -> bool {
-    let pool = crate::message::pool_of(bytes).unwrap();
-    !matches!(unknown_pool_action(bytes, pool), UnknownPoolAction::Join)
 }

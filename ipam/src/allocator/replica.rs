@@ -166,7 +166,7 @@ impl Replica {
         &self.unreachable_members(ring) - &self.listing.protected
     }
 
-    /// Returns whether a peer may propose a decision or become an elector. One of an earlier release may not while a
+    /// Returns whether a peer may propose a decision or become an elector. An unprotected one may not while a
     /// protected peer is away, since it would work towards that peer's takeover.
     pub(crate) fn may_decide(&self, peer: PeerName) -> bool {
         let protected = &self.listing.protected;

@@ -14,8 +14,6 @@ struct Net {
     now: Instant,
     requests: u64,
     answers: BTreeMap<RequestId, Result<RequestOutcome, RequestError>>,
-    /// The index of a peer that acts like a release without pool removal.
-    old_release: Option<usize>,
 }
 
 fn name(n: usize) -> PeerName {
@@ -52,7 +50,7 @@ impl Net {
             }
         }
 
-        let mut net = Self { peers, now, requests: 0, answers: BTreeMap::new(), old_release: None };
+        let mut net = Self { peers, now, requests: 0, answers: BTreeMap::new() };
         net.run(Duration::from_secs(5));
         net
     }
@@ -80,15 +78,7 @@ impl Net {
             match event {
                 Event::Send { to, bytes } => {
                     let to = others.into_iter().find(|n| name(*n) == to).unwrap();
-                    let peer = &mut self.peers[to];
-                    let is_about_removal = crate::allocator::pool_removal::is_about_removal(&bytes);
-                    if self.old_release == Some(to) && is_about_removal {
-                        // An old release treats the message as an ordinary ring request.
-                        for allocator in peer.allocators.values_mut() {
-                            allocator.removal.is_allowed = false;
-                        }
-                    }
-                    peer.handle_message(name(from), &bytes, self.now).unwrap();
+                    self.peers[to].handle_message(name(from), &bytes, self.now).unwrap();
                 }
                 Event::Announce { pool, digest } => {
                     for n in others {
@@ -185,17 +175,6 @@ fn a_range_that_a_container_waits_for_is_not_removed() {
     let late = ContainerId::new("late").unwrap();
     net.peers[1].allocate(RequestId(99), late, Some(pool), net.now);
     assert_eq!(net.remove(1, pool), Err(RemovePoolError::Awaited { pool }.into()));
-}
-
-#[test]
-fn a_pool_stays_while_a_router_does_not_support_removal() {
-    let mut net = Net::new(3);
-    let range = cidr("172.30.0.0/24");
-    net.old_release = Some(2);
-    net.start_container(1, "web", range);
-    net.stop_container(1, "web");
-    net.run(HOUR * 40);
-    assert_eq!(net.peers_with(range), 3);
 }
 
 #[test]
