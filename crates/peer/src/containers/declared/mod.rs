@@ -74,15 +74,11 @@ struct Declarers<'a> {
 
 impl DeclaredServices {
     pub(super) fn new(state: &Sections) -> Self {
-        let mut records = state.service_records.clone();
-        // Release 0.2.0 saved only the addresses of the host's own services, whose containers may be about to start
-        // again.
-        for (name, addresses) in &state.declared_services {
-            let record =
-                ServiceRecord { time: state.generation, addresses: addresses.clone(), ..ServiceRecord::default() };
-            records.entry(name.clone()).or_insert(record);
+        Self {
+            records: Records::new(state.service_records.clone()),
+            local: state.declared_services.clone(),
+            ..Self::default()
         }
-        Self { records: Records::new(records), local: state.declared_services.clone(), ..Self::default() }
     }
 
     /// Returns the addresses of the services that local containers declare.
@@ -219,7 +215,7 @@ impl DeclaredServices {
             }
         }
 
-        // A host of release 0.2.0 does not publish the balance label, so any value wins over none.
+        // Any value of the balance label wins over none.
         let (values, chosen) =
             definitions.iter().min_by_key(|([ports, balance], _)| (*ports, balance.is_none(), *balance))?;
         let labels: Labels = DEFINING_LABELS
