@@ -112,7 +112,7 @@ pub enum Entry {
     RelayKeys(RelayKeys),
     /// A certificate that the peer has issued for another host, while it converts a network from a password.
     Grant(Box<Certificate>),
-    /// The network keys that the peer trusts. Releases without a roster do not publish this entry.
+    /// The network keys that the peer trusts.
     Trust(TrustEntry),
 }
 

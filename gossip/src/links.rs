@@ -90,7 +90,7 @@ mod tests {
 
     fn link(n: u8) -> Link {
         let address = ([10, 0, 0, n], 6783).into();
-        Link { established: true, outbound: true, address, datagrams: None, relayed: false, cost: None }
+        Link { established: true, outbound: true, address, datagrams: None, relayed: false, cost: 0 }
     }
 
     fn addresses_of(links: &Links, n: u8) -> Vec<SocketAddr> {

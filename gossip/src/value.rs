@@ -14,7 +14,7 @@ use weft_trust::{AdminSignature, Certificate, PublicKey, Subject, Succession};
 use weft_wire::hex::{hex, unhex};
 use weft_wire::{MacAddr, Nickname, PeerUid};
 
-use crate::Capability;
+use crate::capability::{BASELINE, Capability};
 use crate::text::{Fields, escape, is_hex, unescape};
 
 /// A peer's description of itself: its identity, its settings and the addresses at which it can be dialled.
@@ -28,14 +28,13 @@ pub struct PeerInfo {
     pub port: u16,
     /// The underlay addresses at which the peer may be dialled, at most [`PeerInfo::MAX_ADDRESSES`].
     pub addresses: Vec<SocketAddr>,
-    /// The addresses of the peer's network interfaces, at most [`PeerInfo::MAX_INTERFACE_ADDRESSES`]. `None` for release 0.2.0, which
-    /// keeps no list of paths.
-    pub interface_addresses: Option<Vec<IpAddr>>,
+    /// The addresses of the peer's network interfaces, at most [`PeerInfo::MAX_INTERFACE_ADDRESSES`].
+    pub interface_addresses: Vec<IpAddr>,
     /// The MTU of the peer's default network, in bytes.
     pub mtu: u16,
     /// The peer's version of weft, for display; at most [`PeerInfo::MAX_VERSION`] bytes.
     pub version: String,
-    /// The known ones of the capabilities that the peer announces; `None` up to release 0.4.0. See [`PeerInfo::can`].
+    /// The known ones of the capabilities that the peer announces; `None` if it [is too old](PeerInfo::is_too_old).
     pub capabilities: Option<Vec<Capability>>,
     /// The start time of the peer's current run, in Unix seconds.
     pub started: u64,
@@ -43,7 +42,7 @@ pub struct PeerInfo {
     pub node: Option<String>,
     /// The peer's default range of each address family; empty if it has no range or does not publish it.
     pub ranges: Vec<DefaultRange>,
-    /// The name and keys that a certificate for the peer would contain, while it has none. `None` for release 0.2.0.
+    /// The name and keys that a certificate for the peer would contain, while it has none.
     pub subject: Option<Box<Subject>>,
 }
 
@@ -69,8 +68,8 @@ pub struct Link {
     pub datagrams: Option<SocketAddr>,
     /// True if the link's control connection is tunnelled through other peers.
     pub relayed: bool,
-    /// The link's routing cost: how much worse it is than a perfect link, in milliseconds. `None` for release 0.2.0.
-    pub cost: Option<u16>,
+    /// The link's routing cost: how much worse it is than a perfect link, in milliseconds.
+    pub cost: u16,
 }
 
 /// The registration and IP addresses that a peer publishes for a MAC on its host.
@@ -115,7 +114,7 @@ impl Revision {
 
     /// Returns the key by which the revisions of one object are ordered; the greatest wins.
     ///
-    /// Release 0.2.0 and the state file drop [`Revision::after`], so that field is not part of the key. Among revisions
+    /// The state file drops [`Revision::after`], so that field is not part of the key. Among revisions
     /// with the same time, one signed by a network key wins. A network key can therefore sign a revision again without
     /// giving it a new time, which could overrule a change that its host has not yet received.
     pub fn version(&self) -> (u64, Option<Reverse<PublicKey>>, Option<&str>) {
@@ -134,8 +133,6 @@ impl Revision {
 pub struct RelayKeys {
     /// The peer's public X25519 keys: the one that it sends with, and the next one.
     pub keys: [[u8; 32]; 2],
-    /// True if the peer also seals its relayed messages with these keys. Release 0.2.0 signs its messages instead.
-    pub seals_messages: bool,
 }
 
 /// The trust state that a peer publishes in a network with certificates.
@@ -228,13 +225,13 @@ impl fmt::Display for PeerInfo {
             self.started,
         )?;
         write_list(f, &self.addresses)?;
-        if let Some(interface_addresses) = &self.interface_addresses {
-            f.write_str(" cards=")?;
-            write_list(f, interface_addresses)?;
-        }
+        f.write_str(" cards=")?;
+        write_list(f, &self.interface_addresses)?;
         if let Some(capabilities) = &self.capabilities {
-            f.write_str(" can=")?;
-            write_list(f, capabilities)?;
+            write!(f, " can={BASELINE}")?;
+            for capability in capabilities {
+                write!(f, ",{capability}")?;
+            }
         }
         if !self.ranges.is_empty() {
             f.write_str(" ranges=")?;
@@ -264,10 +261,13 @@ impl PeerInfo {
 
     /// Returns whether the peer's router has a capability.
     pub fn can(&self, capability: Capability) -> bool {
-        match &self.capabilities {
-            Some(announced) => announced.contains(&capability),
-            None => capability.is_in_release(&self.version),
-        }
+        self.capabilities.as_ref().is_some_and(|announced| announced.contains(&capability))
+    }
+
+    /// Returns whether the peer runs a release before 0.5.0. No such peer is admitted as a neighbour, but a host of 0.5.0
+    /// passes its gossip on.
+    pub fn is_too_old(&self) -> bool {
+        self.capabilities.is_none()
     }
 
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
@@ -292,7 +292,8 @@ impl PeerInfo {
             addresses: parse_list(fields, "addresses", Self::MAX_ADDRESSES)?,
             interface_addresses: optional(fields, "cards", |fields, name| {
                 parse_list(fields, name, Self::MAX_INTERFACE_ADDRESSES)
-            })?,
+            })?
+            .unwrap_or_default(),
             mtu: parsed(fields, "mtu")?,
             version,
             capabilities: fields.find("can").map(|names| {
@@ -329,10 +330,7 @@ impl fmt::Display for Link {
         let established = u8::from(self.established);
         let outbound = u8::from(self.outbound);
         let address = self.address;
-        write!(f, "established={established} outbound={outbound} address={address}")?;
-        if let Some(cost) = self.cost {
-            write!(f, " cost={cost}")?;
-        }
+        write!(f, "established={established} outbound={outbound} address={address} cost={}", self.cost)?;
         // Most connections have neither of these fields, and every peer stores every link.
         if let Some(datagrams) = self.datagrams {
             write!(f, " datagrams={datagrams}")?;
@@ -352,7 +350,7 @@ impl Link {
             address: parsed(fields, "address")?,
             datagrams: optional(fields, "datagrams", parsed)?,
             relayed: optional(fields, "relayed", flag)?.unwrap_or(false),
-            cost: optional(fields, "cost", parsed)?,
+            cost: optional(fields, "cost", parsed)?.unwrap_or(0),
         })
     }
 }
@@ -501,16 +499,14 @@ impl fmt::Display for RelayKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("keys=")?;
         write_list(f, &self.keys.map(|key| hex(&key)))?;
-        write!(f, " messages={}", u8::from(self.seals_messages))
+        // Without this field, release 0.5.0 would sign its messages to this peer instead of sealing them.
+        f.write_str(" messages=1")
     }
 }
 
 impl RelayKeys {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        Ok(Self {
-            keys: Self::parse_key_pair(required(fields, "keys")?).ok_or(ParseEntryError::Field("keys"))?,
-            seals_messages: optional(fields, "messages", flag)?.unwrap_or(false),
-        })
+        Ok(Self { keys: Self::parse_key_pair(required(fields, "keys")?).ok_or(ParseEntryError::Field("keys"))? })
     }
 
     fn parse_key_pair(text: &str) -> Option<[[u8; 32]; 2]> {

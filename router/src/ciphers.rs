@@ -1,7 +1,6 @@
 //! Chooses the cipher that seals the frames between two peers.
 //!
-//! Each peer lists its ciphers in the handshake, best first. A release that sends no list uses AES-256-GCM if both
-//! ends have it in hardware, and ChaCha20-Poly1305 otherwise.
+//! Each peer lists its ciphers in the handshake, best first.
 
 use std::time::{Duration, Instant};
 
@@ -66,34 +65,14 @@ pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
     ranked.min_by_key(|(worst, sum, _)| (*worst, *sum)).map(|(_, _, suite)| suite)
 }
 
-/// Returns the ciphers that are assumed for a peer that lists none.
-pub(crate) fn assumed_for_unlisted(aes_in_hardware: bool) -> &'static [Suite] {
-    if aes_in_hardware { &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305] } else { &[Suite::ChaCha20Poly1305] }
-}
-
 /// Builds the handshake list: one byte per cipher, and one for each of our capabilities.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
     suites.iter().map(|suite| suite.code()).chain([REASSEMBLY, INTRODUCTIONS, PATHS, PATH_OPTIONS]).collect()
 }
 
-/// Returns whether a handshake list says that its sender reassembles fragmented packets.
-pub(crate) fn reassembles(codes: &[u8]) -> bool {
-    codes.contains(&REASSEMBLY)
-}
-
-/// Returns whether a handshake list says that its sender reads introductions and supports certificates.
+/// Returns whether a handshake list says that its sender reads introductions.
 pub(crate) fn reads_introductions(codes: &[u8]) -> bool {
     codes.contains(&INTRODUCTIONS)
-}
-
-/// Returns whether a handshake list says that its sender supports lanes and data streams.
-pub(crate) fn knows_paths(codes: &[u8]) -> bool {
-    codes.contains(&PATHS)
-}
-
-/// Returns whether a handshake list says that its sender reads [`PathOptions`](weft_wire::control::PathOptions).
-pub(crate) fn reads_path_options(codes: &[u8]) -> bool {
-    codes.contains(&PATH_OPTIONS)
 }
 
 /// Returns the ciphers in a handshake list that this release supports.
@@ -102,11 +81,10 @@ pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
 }
 
 /// The first of the capability codes. They are sent in the list of ciphers, where every release skips unknown codes.
-/// 0xff is reserved.
+/// Every supported release has all four capabilities, but 0.5.0 uses only those that are listed. 0xff is reserved.
 const REASSEMBLY: u8 = 0xfe;
 const INTRODUCTIONS: u8 = 0xfd;
 const PATHS: u8 = 0xfc;
-/// The capability code for path options: the only one that a connection can gain while it is up.
 pub(crate) const PATH_OPTIONS: u8 = 0xfb;
 /// The ciphers, ordered by how much time they save on slow processors.
 const BY_GAIN: [Suite; 4] = [Suite::Aegis256X2, Suite::Aegis256, Suite::Aes256Gcm, Suite::ChaCha20Poly1305];
@@ -128,8 +106,8 @@ mod tests {
             (&[Aegis256, Aes256Gcm, ChaCha20Poly1305][..], &[Aegis256, Aes256Gcm][..], Some(Aegis256)),
             (&[Aes256Gcm, Aegis256], &[Aegis256, Aes256Gcm], Some(Aegis256)),
             (&[Aes256Gcm, Aegis256], &[Aes256Gcm, Aegis256], Some(Aes256Gcm)),
-            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], assumed_for_unlisted(true), Some(Aes256Gcm)),
-            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], assumed_for_unlisted(false), Some(ChaCha20Poly1305)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], &[Aes256Gcm, ChaCha20Poly1305], Some(Aes256Gcm)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], &[ChaCha20Poly1305], Some(ChaCha20Poly1305)),
             (&[Aes256Gcm], &[ChaCha20Poly1305], None),
             (&[], &[ChaCha20Poly1305], None),
         ] {

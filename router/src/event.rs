@@ -67,10 +67,6 @@ pub enum Event {
         remote: SocketAddr,
         /// The maximum datagram size in bytes; longer frames are fragmented.
         limit: u16,
-        /// True if the peer reassembles fragmented packets.
-        reassembles: bool,
-        /// True if the peer reads [bundles](weft_wire::message::bundle).
-        reads_bundles: bool,
         /// True if the key has a session for [each lane](crate::frames::lanes::keys).
         has_lanes: bool,
     },

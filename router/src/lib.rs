@@ -67,5 +67,5 @@ pub use paths::cost::path_cost;
 pub use paths::{PathChange, PathMeasurements, PathStatus, Rank, Underlay, Via};
 pub use probes::quality::Loss;
 pub use reason::{Reason, RemedyContext};
-pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, Usage};
+pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, TOO_OLD, Usage};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

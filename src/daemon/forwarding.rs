@@ -91,9 +91,6 @@ impl Forwarder {
             sessions: sessions.map(Arc::new).collect(),
             remote: sending.remote,
             limit: sending.limit,
-            joins: sending.joins,
-            reads_bundles: sending.reads_bundles,
-            reads_congestion_signals: false,
             open: sending.open,
             stream: sending.stream,
         };
@@ -112,8 +109,6 @@ impl Forwarder {
                 remote: outgoing.remote,
                 source: self.data.source_for(outgoing.remote),
                 limit: outgoing.limit,
-                joins: outgoing.joins,
-                reads_bundles: outgoing.reads_bundles,
                 lanes: sessions.map(|(_, state)| state).collect(),
                 open: outgoing.open,
                 stream: outgoing.stream,
@@ -210,27 +205,14 @@ impl Forwarder {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events concern the peer or TCP")]
     pub(super) fn execute(&mut self, event: Event) -> Option<Input> {
         match event {
-            Event::InstallSend { conn, peer, key, remote, limit, reassembles: joins, reads_bundles, has_lanes } => {
+            Event::InstallSend { conn, peer, key, remote, limit, has_lanes } => {
                 let keys = lanes::keys(key, has_lanes).into_iter();
                 let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
                 let before = self.outgoing_mut(conn).map(|old| (old.open, old.stream));
                 let (open, stream) = before.unwrap_or_default();
                 let sessions = sessions.map(Arc::new).collect();
                 let limit = limit.into();
-                self.outgoing.insert(
-                    conn,
-                    Outgoing {
-                        peer,
-                        sessions,
-                        remote,
-                        limit,
-                        joins,
-                        reads_bundles,
-                        reads_congestion_signals: false,
-                        open,
-                        stream,
-                    },
-                );
+                self.outgoing.insert(conn, Outgoing { peer, sessions, remote, limit, open, stream });
             }
             Event::InstallReceive { conn, peer, key, has_lanes } => {
                 for key in lanes::keys(key, has_lanes) {
@@ -326,8 +308,7 @@ impl Forwarder {
 
         let mut sessions = HashMap::new();
         let mut neighbours = ByPeer::default();
-        for (&conn, outgoing) in &mut self.outgoing {
-            outgoing.reads_congestion_signals = peer.mesh().links().reads_congestion_signals(outgoing.peer);
+        for (&conn, outgoing) in &self.outgoing {
             let activity = self.activity.entry(conn).or_default();
             let Some(egress) = outgoing.egress(conn, activity, &self.streams).map(Arc::new) else {
                 continue;

@@ -16,9 +16,6 @@ pub(super) struct Outgoing {
     pub(super) sessions: Vec<Arc<SendSession>>,
     pub(super) remote: SocketAddr,
     pub(super) limit: usize,
-    pub(super) joins: bool,
-    pub(super) reads_bundles: bool,
-    pub(super) reads_congestion_signals: bool,
     pub(super) open: Lanes,
     /// The data stream that frames take in place of UDP.
     pub(super) stream: Option<ConnId>,
@@ -57,9 +54,6 @@ impl Outgoing {
             session: self.session(lane)?.clone(),
             transport: Transport::Udp(lane, self.remote),
             limit: self.limit,
-            joins: self.joins,
-            reads_bundles: self.reads_bundles,
-            reads_congestion_signals: self.reads_congestion_signals,
             activity: activity.clone(),
             lanes: Vec::new(),
         })

@@ -75,10 +75,8 @@ pub(crate) struct Sessions {
     pub(crate) next_split: u32,
     pub(crate) sending: Vec<Sending>,
     pub(crate) receiving: Vec<Session>,
-    #[serde(default)]
     pub(crate) streams: Vec<HandedStream>,
     /// The replay windows of tunnels, which have moved on since the peer was offered.
-    #[serde(default)]
     pub(crate) tunnels: Vec<HandedWindows>,
 }
 
@@ -107,16 +105,10 @@ pub(crate) struct Sending {
     pub(crate) remote: SocketAddr,
     pub(crate) source: Option<IpAddr>,
     pub(crate) limit: usize,
-    pub(crate) joins: bool,
-    #[serde(default)]
-    pub(crate) reads_bundles: bool,
     /// The sessions of the further lanes, in order, and which of these are open.
-    #[serde(default)]
     pub(crate) lanes: Vec<HandedSession>,
-    #[serde(default)]
     pub(crate) open: Lanes,
     /// The data stream that frames take.
-    #[serde(default)]
     pub(crate) stream: Option<ConnId>,
 }
 
@@ -126,29 +118,27 @@ mod tests {
 
     use super::Message;
 
-    /// Returns whether every value in `part` is also in `whole`, at the same path.
-    fn contains(whole: &Value, part: &Value) -> bool {
+    /// The fields that release 0.5.0 writes for its own predecessors' sake, each with the field that contains it.
+    const UNUSED: [(&str, &str); 6] = [
+        ("connections", "joins"),
+        ("connections", "liveness"),
+        ("connections", "limit"),
+        ("liveness", "unanswered"),
+        ("sending", "joins"),
+        ("sending", "reads_bundles"),
+    ];
+
+    /// Returns whether every value in `part` is also in `whole`, at the same path. Both are in the field `parent`.
+    fn contains(whole: &Value, part: &Value, parent: &str) -> bool {
         match (whole, part) {
-            (Value::Object(whole), Value::Object(part)) => {
-                part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| contains(whole, part)))
-            }
+            (Value::Object(whole), Value::Object(part)) => part
+                .iter()
+                .filter(|(key, _)| !UNUSED.contains(&(parent, key.as_str())))
+                .all(|(key, part)| whole.get(key).is_some_and(|whole| contains(whole, part, key))),
             (Value::Array(whole), Value::Array(part)) => {
-                whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| contains(a, b))
+                whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| contains(a, b, parent))
             }
             _ => whole == part,
-        }
-    }
-
-    /// Each recording is of a host of a lab, with a gateway and a neighbour on the fast datapath.
-    #[test]
-    fn handover_messages_of_the_releases_are_read_without_loss() {
-        let recordings = [
-            include_str!("../../tests/released/0.2.0-b/handover.json"),
-            include_str!("../../tests/released/0.3.0/handover.json"),
-            include_str!("../../tests/released/0.4.0/handover.json"),
-        ];
-        for line in recordings.into_iter().flat_map(str::lines) {
-            read_without_loss(line);
         }
     }
 
@@ -169,11 +159,11 @@ mod tests {
         }
     }
 
-    /// Reads a recorded message, and asserts that all its values are written again.
+    /// Reads a recorded message, and asserts that all values in use are written again.
     fn read_without_loss(line: &str) -> Message {
         let message: Message = serde_json::from_str(line).unwrap();
         let recorded = serde_json::from_str(line).unwrap();
-        assert!(contains(&serde_json::to_value(&message).unwrap(), &recorded));
+        assert!(contains(&serde_json::to_value(&message).unwrap(), &recorded, ""));
         message
     }
 }

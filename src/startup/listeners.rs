@@ -86,8 +86,6 @@ impl Listeners {
 
     /// Serves the listeners until the runtime stops. Returns the guards that keep all ports registered for a successor.
     pub(crate) fn serve(self, daemon: &Handle, gate: &Gate) -> io::Result<Vec<KeptSocket>> {
-        // The listener of release 0.3.0 would limit the segments of data streams too.
-        socket2::SockRef::from(&self.control).set_tcp_mss(0)?;
         let control = tokio::net::TcpListener::from_std(self.control)?;
         tokio::spawn(streams::accept_all(control, daemon.0.clone()));
         for (addr, listener, routes) in self.pages {

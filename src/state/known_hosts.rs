@@ -1,15 +1,12 @@
 //! The file with what this host last knew of the others.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 use weft_peer::state::KnownHosts;
-use weft_wire::PeerName;
 
 use super::private_file;
 
@@ -19,10 +16,6 @@ const TEMP_FILE: &str = ".state-neighbours";
 
 /// Loads the hosts of the last run; none if the file is missing or damaged, since it is only a hint.
 pub(crate) fn load(dir: &Path) -> KnownHosts {
-    // Release 0.3.0 saves one address for each host.
-    if let Ok(Some(addresses)) = private_file::load::<BTreeMap<PeerName, SocketAddr>>(dir, FILE) {
-        return addresses.into_iter().map(|(name, address)| (name, address.into())).collect();
-    }
     let read = private_file::load(dir, FILE)
         .inspect_err(|error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"));
     read.ok().flatten().unwrap_or_default()
@@ -49,17 +42,19 @@ pub(crate) fn forget(dir: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use weft_peer::state::KnownHost;
+    use weft_wire::PeerName;
+
     use super::*;
 
     #[test]
-    fn the_file_of_each_release_is_loaded_and_a_damaged_one_is_ignored() {
+    fn the_file_is_loaded_and_a_damaged_one_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()), KnownHosts::new());
-        let address: SocketAddr = "[fd00::1]:6783".parse().unwrap();
-        let known = KnownHosts::from([(PeerName::from_bytes([2; 6]), address.into())]);
+        let host = KnownHost { addresses: vec!["[fd00::1]:6783".parse().unwrap()], ..KnownHost::default() };
+        let known = KnownHosts::from([(PeerName::from_bytes([2; 6]), host)]);
         let current = serde_json::to_string(&known).unwrap();
-        let released = r#"{"02:02:02:02:02:02":"[fd00::1]:6783"}"#;
-        for (text, expected) in [(current.as_str(), &known), (released, &known), ("{", &KnownHosts::new())] {
+        for (text, expected) in [(current.as_str(), &known), ("{", &KnownHosts::new())] {
             std::fs::write(dir.path().join(FILE), text).unwrap();
             assert_eq!(load(dir.path()), *expected, "{text}");
         }

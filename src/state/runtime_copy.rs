@@ -37,7 +37,7 @@ impl RuntimeCopy {
         Self { path, peer }
     }
 
-    /// Loads the copy, unless there is none or a release that writes none has run with `state` since.
+    /// Loads the copy, unless there is none or a later run has saved `state` without writing a copy.
     pub(crate) fn load(&self, state: &State) -> Option<State> {
         let contents = match self.read() {
             Ok(contents) => contents,

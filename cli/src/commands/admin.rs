@@ -36,7 +36,7 @@ pub enum AdminCommand {
     /// Every host gets a certificate, and this one holds the network key. The password is no longer accepted.
     #[command(after_help = "Example:\n  weft admin init")]
     Init {
-        /// Exclude hosts that are down or too old, until you invite them, and future Kubernetes nodes
+        /// Exclude hosts that are down, until you invite them, and future Kubernetes nodes
         #[arg(long)]
         force: bool,
     },

@@ -1,11 +1,10 @@
-//! The hosts that a change of the whole network misses: those that are down or cut off, and those too old to apply it.
+//! The hosts that a change of the whole network misses: those that are down or cut off.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::codes::Code;
 use weft_api::report::Reach;
 use weft_api::{Client, Report};
-use weft_peer::Capability;
 use weft_wire::PeerName;
 
 use crate::caller::{Caller, CommandResult};
@@ -18,8 +17,6 @@ type Hosts = BTreeMap<PeerName, String>;
 #[derive(Debug, Default)]
 pub(super) struct MissedHosts {
     down: Hosts,
-    /// The hosts, reachable or not, that run release 0.1, which has no policies, services, gateways or further passwords.
-    too_old: Hosts,
     /// All hosts that own addresses.
     owners: BTreeSet<PeerName>,
 }
@@ -44,19 +41,12 @@ impl MissedHosts {
                 insert_host(&mut missed.down, peer, nickname);
             }
         }
-        for peer in &report.router.peers {
-            if peer.version.as_deref().is_some_and(|version| !Capability::Objects.is_in_release(version)) {
-                insert_host(&mut missed.too_old, peer.name, &peer.nickname);
-            }
-        }
         missed
     }
 
     /// Leaves out the hosts with these names or nicknames.
     pub(super) fn except(mut self, named: &[String]) -> Self {
-        for hosts in [&mut self.down, &mut self.too_old] {
-            hosts.retain(|peer, nickname| !named.contains(nickname) && !named.contains(&peer.to_string()));
-        }
+        self.down.retain(|peer, nickname| !named.contains(nickname) && !named.contains(&peer.to_string()));
         self
     }
 
@@ -73,10 +63,9 @@ impl MissedHosts {
         self.down.len()
     }
 
-    /// Returns a summary such as `host4 is down; host2, host3 are too old`, or `None` if no host is missed.
+    /// Returns a summary such as `host2, host3 are down`, or `None` if no host is missed.
     pub(super) fn summary(&self) -> Option<String> {
-        let parts = [describe(&self.down, "down"), describe(&self.too_old, "too old")];
-        Some(joined(parts.iter().flatten(), "; ")).filter(|summary| !summary.is_empty())
+        describe(&self.down, "down")
     }
 
     /// Warns of the hosts on which a change of `what`, such as "policies", has not taken effect.
@@ -87,13 +76,10 @@ impl MissedHosts {
                 .output
                 .note(&format!("{down}: a host that is down or cut off keeps its old {what} until it connects again"));
         }
-        if let Some(old) = describe(&missed.too_old, "too old") {
-            caller.output.note(&format!("{old}: a host with weft 0.1 ignores {what} until it is upgraded"));
-        }
         Self::note_unable(caller, what).await;
     }
 
-    /// Warns of the hosts that may ignore changes of `what` that this host signs: they lack a capability or a network key.
+    /// Warns of the hosts that may ignore changes of `what` that this host signs: they are too old or lack a network key.
     pub(super) async fn note_unable(caller: &mut Caller, what: &str) {
         let Ok(report) = caller.client.status_with_codes().await else {
             return;
@@ -147,28 +133,22 @@ mod tests {
     use crate::testing::busy;
 
     #[test]
-    fn hosts_that_are_down_or_too_old_are_named_unless_excepted() {
+    fn hosts_that_are_down_are_named_unless_excepted() {
         let mut report = busy();
         report.ipam = None;
         report.pools = Vec::new();
         for peer in &mut report.router.peers {
-            peer.version = Some("0.10.0".to_owned());
             peer.reachable = Reach::Direct;
         }
         assert_eq!(MissedHosts::of(&report).summary(), None);
 
-        report.router.peers[1].version = Some("0.1.0".to_owned());
         report.router.peers[2].reachable = Reach::Unreachable;
         report.router.peers[3].reachable = Reach::Unreachable;
         let summary = MissedHosts::of(&report).summary().unwrap();
-        assert_eq!(summary, "host3, host5 are down; host2 is too old");
+        assert_eq!(summary, "host3, host5 are down");
 
         let named = ["host2".to_owned(), report.router.peers[2].name.to_string()];
         let summary = MissedHosts::of(&report).except(&named).summary().unwrap();
         assert_eq!(summary, "host5 is down");
-
-        report.router.peers[1].reachable = Reach::Unreachable;
-        let summary = MissedHosts::of(&report).summary().unwrap();
-        assert_eq!(summary, "host2, host3, host5 are down; host2 is too old");
     }
 }

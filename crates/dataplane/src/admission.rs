@@ -40,7 +40,7 @@ impl Shared {
     ) -> Option<Passage<'a>> {
         let now = Instant::now();
         let egress = neighbour.on_lane(flow.lane);
-        let has_ecn = egress.reads_congestion_signals && !matches!(egress.transport, Transport::Tcp(_));
+        let has_ecn = !matches!(egress.transport, Transport::Tcp(_));
         let mut passage = Passage::new(egress, if has_ecn { flow.ecn } else { Ecn::NotEct });
         let verdict = self
             .send_queue(egress)

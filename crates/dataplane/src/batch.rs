@@ -254,7 +254,7 @@ pub(super) mod tests {
                 }
             }
             for lane in lanes {
-                assert_eq!(lane.bundles > 0, lane.egress.reads_bundles);
+                assert!(lane.bundles > 0);
             }
         });
     }
@@ -275,7 +275,7 @@ pub(super) mod tests {
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             let usual = egress(&socket.local_addr().unwrap().to_string());
             let conn = ConnId(number as u64);
-            let egress = Egress { conn, limit: [1472, 548, 1232][number % 3], reads_bundles: number != 1, ..usual };
+            let egress = Egress { conn, limit: [1472, 548, 1232][number % 3], ..usual };
             let session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
             let fragments = Reassembly::new(Instant::now());
             Self { egress: egress.into(), socket, session, fragments, expected: VecDeque::new(), bundles: 0 }
@@ -375,9 +375,6 @@ pub(super) mod tests {
             transport: Transport::Udp(Lane::MAIN, remote.parse().unwrap()),
             lanes: Vec::new(),
             limit: 1472,
-            reads_congestion_signals: true,
-            joins: true,
-            reads_bundles: true,
             activity: Arc::new(Activity::default()),
         }
     }

@@ -54,9 +54,7 @@ impl Bundles {
     ) {
         let Passage { egress, ecn, .. } = passage;
         let short_len = match u16::try_from(len) {
-            Ok(short_len) if egress.reads_bundles && short_len <= MAX_BUNDLED_MESSAGE_LEN && ecn != Ecn::Ce => {
-                short_len
-            }
+            Ok(short_len) if short_len <= MAX_BUNDLED_MESSAGE_LEN && ecn != Ecn::Ce => short_len,
             _ => {
                 self.close(shared, trains, egress);
                 trains.of(egress).put(shared, passage, len, write);

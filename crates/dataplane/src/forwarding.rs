@@ -47,12 +47,6 @@ pub struct Egress {
     pub transport: Transport,
     /// The largest datagram for this path, in bytes.
     pub limit: usize,
-    /// True if the neighbour reassembles packets from pieces and accepts super-frames.
-    pub joins: bool,
-    /// True if the neighbour accepts bundles of short frames.
-    pub reads_bundles: bool,
-    /// True if the neighbour reads the ECN field of datagrams, and the load in heartbeats.
-    pub reads_congestion_signals: bool,
     /// The record of the connection's traffic, which shows whether it is in use and alive.
     pub activity: Arc<Activity>,
     /// The `Egress` of each additional lane that is open, indexed by lane number. Empty if the path has no lanes.

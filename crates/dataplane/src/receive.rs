@@ -309,8 +309,7 @@ impl<'a> Opener<'a> {
                     self.shared.sources.record(from, to);
                 }
                 if let Some(mut answer) = heartbeat.answer() {
-                    answer.loaded = self.shared.is_loaded.load(Ordering::Relaxed)
-                        && forwarding.sessions.get(&conn).is_some_and(|egress| egress.reads_congestion_signals);
+                    answer.loaded = self.shared.is_loaded.load(Ordering::Relaxed);
                     self.answer(conn, Some(arrival), &answer.emit(), forwarding);
                 }
                 self.shared.report(Report::Heartbeat { conn: path, from, heartbeat });

@@ -168,7 +168,7 @@ impl<'a> Sender<'a> {
 /// If a super-frame should be sent to a neighbour whole, returns how to cut it and the payload size of each frame
 /// that it represents.
 fn cut_if_sent_whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Cut, u16)> {
-    if frame.len() < MIN_WHOLE_SUPER_FRAME_LEN || !egress.joins || egress.activity.send_mode() == SendMode::Segmented {
+    if frame.len() < MIN_WHOLE_SUPER_FRAME_LEN || egress.activity.send_mode() == SendMode::Segmented {
         return None;
     }
     let cut = Cut::new(HEADROOM + frame.len() + TAG_LEN, egress.limit)?;

@@ -284,7 +284,7 @@ impl Config {
             uid: self.uid,
             port: self.mesh.port,
             addresses: self.mesh.advertised.clone(),
-            interface_addresses: Some(Vec::new()),
+            interface_addresses: Vec::new(),
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
             capabilities: Some(Capability::ALL.into()),

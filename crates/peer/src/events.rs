@@ -469,7 +469,7 @@ impl Peer {
             RouterEvent::Connected { peer, hello, .. } => {
                 info!(%peer, nickname = %hello.nickname, "connected");
                 if self.admission() == Admission::Password {
-                    self.membership(now).handle_new_neighbour(peer, &hello.version);
+                    self.membership(now).handle_new_neighbour(peer);
                 }
                 if let Some(pairing) = &self.pairing {
                     pairing.send(&[peer], &mut self.mesh, now.instant);

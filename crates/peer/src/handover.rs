@@ -49,8 +49,7 @@ pub struct Handover {
     pub(crate) standings: BTreeSet<PeerName>,
     /// True if the predecessor had finished catching up with the other peers after its own start.
     pub(crate) is_up_to_date: bool,
-    /// The journal, whose last events may not be on the disk yet; `None` from release 0.3.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The journal, whose last events may not be on the disk yet; `None` once the successor has taken it.
     pub journal: Option<SavedJournal>,
 }
 

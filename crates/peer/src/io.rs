@@ -219,11 +219,9 @@ pub struct DrainProgress {
     pub is_current: bool,
     /// The addresses of the containers that are not healthy.
     pub out_of_service: BTreeSet<IpAddr>,
-    /// The versions of the host's tables that it wants in force; empty before release 0.4.0.
-    #[serde(default)]
+    /// The versions of the host's tables that it wants in force.
     pub desired: Vec<u64>,
     /// The versions of the same tables that are in force.
-    #[serde(default)]
     pub applied: Vec<u64>,
 }
 

@@ -72,8 +72,6 @@ use weft_router::pairing::Acquaintances;
 use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
-pub use weft_gossip::Capability;
-
 pub use self::changes::{Batch, Plan, Situation, Usage, UsageCounter};
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;

@@ -1,7 +1,7 @@
 //! Surveys: each host's description of itself, collected for `weft check`, `weft ps --all` and `weft trace`.
 //!
 //! The queried host sends one question to each reachable peer over the control connections, and each answers with one
-//! message. Release 0.2.0 answers every question with its description alone.
+//! message.
 //!
 //! Invariant: a peer builds its description at most once a second, and each requester gets [`MAX_OPEN_SURVEYS`] answers
 //! in that time, however many requesters there are.
@@ -15,7 +15,7 @@ use tracing::debug;
 use weft_api::codes::{SurveyWithCodes, WithCodes};
 use weft_api::inspection::Inspect;
 use weft_api::survey::{Host, Silence, Silent};
-use weft_gossip::Capability;
+use weft_gossip::PeerInfo;
 use weft_router::SendError;
 use weft_wire::PeerName;
 
@@ -168,7 +168,7 @@ impl Surveys {
 
 /// Sends a survey question to a reachable host, or returns the reason why the host will not answer.
 fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> Result<(), Silence> {
-    if mesh.links().info().get(&host).is_some_and(|info| !info.can(Capability::HostMessages)) {
+    if mesh.links().info().get(&host).is_some_and(PeerInfo::is_too_old) {
         return Err(Silence::TooOld);
     }
     match mesh.router.send(host, question.to_vec(), now.instant) {
@@ -194,16 +194,14 @@ pub(crate) fn answer(
     }
 }
 
-/// Sends a notice to those of the `hosts` that understand any. Nothing repeats a notice that is lost.
+/// Sends a notice to the `hosts`. Nothing repeats a notice that is lost.
 pub(crate) fn notify(hosts: BTreeSet<PeerName>, kind: u8, body: &impl Serialize, mesh: &mut Mesh, now: Now) {
     let mut notice = header(kind, 0);
     if serde_json::to_writer(&mut notice, body).is_err() {
         return;
     }
     for host in hosts {
-        if mesh.links().info().get(&host).is_some_and(|info| info.can(Capability::HostMessages)) {
-            let _ = mesh.router.send(host, notice.clone(), now.instant);
-        }
+        let _ = mesh.router.send(host, notice.clone(), now.instant);
     }
 }
 

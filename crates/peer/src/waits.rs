@@ -29,8 +29,8 @@ const GOSSIP_DELAY: Duration = Duration::from_millis(300);
 const LABELS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time that hosts are given to apply a drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time that a host is given to publish a port. It is also the time for a drain on a host of release 0.2.0, which
-/// does not report its progress.
+/// The time that a host is given to publish a port. It is also the time for a drain on a host whose answer
+/// lacks its progress.
 const SERVICE_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first pause between two surveys of one wait.
 const SURVEY_PAUSE: Duration = Duration::from_millis(100);
@@ -298,8 +298,7 @@ impl Wait {
 /// Returns whether a host that knows of a change has applied it, whatever it has been given to do since.
 fn has_applied(host: &DrainProgress, needed: &mut Option<Vec<u64>>) -> bool {
     let needed = needed.get_or_insert_with(|| host.desired.clone());
-    host.is_current
-        || (!host.applied.is_empty() && host.applied.iter().zip(needed).all(|(applied, needed)| applied >= needed))
+    host.is_current || host.applied.iter().zip(needed).all(|(applied, needed)| applied >= needed)
 }
 
 /// Returns the `addresses` to which a host sends no new connections.

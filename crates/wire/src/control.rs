@@ -228,7 +228,7 @@ pub struct Hello {
     pub started: u64,
     /// The TCP and UDP port that the sender listens on.
     pub port: u16,
-    /// True if the sender supports AES-256-GCM. Newer releases list all their ciphers in the handshake.
+    /// True if the sender supports AES-256-GCM. Nobody acts on this field, since the handshake lists all ciphers.
     pub aes: bool,
     /// True if the sender trusts the subnet that the connection runs over.
     pub trusts: bool,
@@ -236,7 +236,7 @@ pub struct Hello {
     pub mtu: u16,
     /// The sender's address pools in CIDR form. Another peer's pools must be identical where they overlap.
     pub pools: Vec<String>,
-    /// The sender's version of weft, for display.
+    /// The sender's version of weft. A release that is too old is refused by it.
     pub version: String,
 }
 
@@ -361,12 +361,11 @@ pub enum Control {
     Join(Vec<u8>),
     /// The sender wants a [data stream](crate::data_stream) beside this connection.
     StreamRequest,
-    /// A ticket with which the receiver may open a data stream to the sender. Release 0.2.0 also uses this message to
-    /// request a stream.
+    /// A ticket with which the receiver may open a data stream to the sender.
     StreamTicket(Ticket),
-    /// The sender's settings for paths; only for a peer that is known to read them.
+    /// The sender's settings for paths.
     PathOptions(PathOptions),
-    /// A step of a key exchange; only for a peer that is known to read it.
+    /// A step of a key exchange.
     Exchange(Exchange),
 }
 

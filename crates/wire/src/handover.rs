@@ -1,6 +1,6 @@
 //! The values of a handover, in which a router passes its work on to its successor as JSON.
 //!
-//! Every later release reads what an earlier one hands over. So a field is never renamed, and a new one has a default.
+//! Each release reads what the one before it hands over. So a field is never renamed, and a new one has a default.
 
 use std::fmt;
 use std::time::{Duration, Instant};

@@ -137,9 +137,9 @@ pub struct FloodHeader {
 pub struct Heartbeat {
     /// True if this is a reply, which echoes the request's stamp.
     pub reply: bool,
-    /// True if the requester only tries this path, while its frames take another. Release 0.2.0 cannot read the flag.
+    /// True if the requester only tries this path, while its frames take another.
     pub trial: bool,
-    /// True if the replying host moves enough frames to fill a queue. Releases before 0.4.0 cannot read the flag.
+    /// True if the replying host moves enough frames to fill a queue.
     pub loaded: bool,
     /// The requester's clock in microseconds; opaque to other peers.
     pub stamp: u64,

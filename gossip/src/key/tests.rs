@@ -135,7 +135,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         uid: PeerUid(uid),
         port: 6783,
         addresses: vec![([192, 0, 2, 1], 6783).into()],
-        interface_addresses: None,
+        interface_addresses: Vec::new(),
         mtu: 1376,
         version: "0.1.0".into(),
         capabilities: None,
@@ -158,7 +158,7 @@ prop_compose! {
     fn peer_info()(
         nickname: String, uid: u64, port: u16, mtu: u16, started: u64,
         addresses in vec(address(), 0..5), version in "[^\\p{Cc}]{0,12}",
-        interface_addresses in proptest::option::of(vec(any::<IpAddr>(), 0..=PeerInfo::MAX_INTERFACE_ADDRESSES)),
+        interface_addresses in vec(any::<IpAddr>(), 0..=PeerInfo::MAX_INTERFACE_ADDRESSES),
         node in proptest::option::of("\\PC{0,40}"), ranges in vec(any::<(IpAddr, u8)>(), 0..=2),
     ) -> PeerInfo {
         let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
@@ -180,7 +180,7 @@ prop_compose! {
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
-    let link = (any::<(bool, bool, bool, Option<u16>)>(), address(), proptest::option::of(address())).prop_map(
+    let link = (any::<(bool, bool, bool, u16)>(), address(), proptest::option::of(address())).prop_map(
         |((established, outbound, relayed, cost), address, datagrams)| Link {
             established,
             outbound,

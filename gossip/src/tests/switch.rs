@@ -60,7 +60,7 @@ pub(super) fn record(fqdn: &str, n: u8) -> Entry {
 
 pub(super) fn link(to: PeerName, established: bool) -> Entry {
     let address = ([192, 0, 2, 7], 6783).into();
-    let link = Link { established, outbound: true, address, datagrams: None, relayed: false, cost: Some(0) };
+    let link = Link { established, outbound: true, address, datagrams: None, relayed: false, cost: 0 };
     Entry::Link(to, link)
 }
 

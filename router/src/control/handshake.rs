@@ -55,8 +55,7 @@ pub(crate) struct Credentials {
     /// The keys that this host knows for its names, if it pairs.
     pub(crate) findings: Vec<Finding>,
     pub(crate) cluster: String,
-    /// The handshake list: a byte for each cipher that we seal frames with, and for each capability. A release that
-    /// does not know this list skips it.
+    /// The handshake list: a byte for each cipher that we seal frames with, and for each capability.
     pub(crate) ciphers: Vec<u8>,
     pub(crate) joining: Joining,
 }
@@ -221,7 +220,7 @@ pub(super) struct Terms {
 /// What the other side has shown by a handshake, beside its static key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Shown {
-    /// The other side's ciphers and capabilities, one byte each; empty for a release that lists none.
+    /// The other side's ciphers and capabilities, one byte each; empty for an applicant.
     pub(crate) ciphers: Vec<u8>,
     /// What the other side has proved, or for the dialling side will have proved by its first sealed message.
     pub(crate) proof: Proof,

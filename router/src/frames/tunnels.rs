@@ -45,13 +45,11 @@ const MAX_SECRETS_PER_PEER: usize = 64;
 
 type PublicKey = [u8; 32];
 
-/// The tunnel keys and capabilities that a peer publishes.
+/// The tunnel keys that a peer publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerKeys {
     /// The key that the peer sends with, and its next key.
     pub keys: [PublicKey; 2],
-    /// True if the peer's messages take tunnels too. Release 0.2.0 signs them instead.
-    pub seals_messages: bool,
 }
 
 /// The tunnels to all peers. A copy is cheap, and shares counters and replay windows.
@@ -152,7 +150,7 @@ impl Tunnels {
     /// Returns whether messages to and from a peer take its tunnel.
     pub(crate) fn carries_messages(&self, peer: PeerName) -> bool {
         let theirs = self.peers.get(&peer).and_then(|tunnel| tunnel.theirs);
-        !self.own.is_empty() && theirs.is_some_and(|theirs| theirs.seals_messages)
+        !self.own.is_empty() && theirs.is_some()
     }
 
     /// Seals a message; `None` if the destination's keys are unknown or unusable.
@@ -410,7 +408,7 @@ mod tests {
 
     fn publish(all: &mut [Tunnels; 3]) {
         for n in 0..3 {
-            let keys = all[usize::from(n)].public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
+            let keys = all[usize::from(n)].public_keys().map(|keys| PeerKeys { keys });
             for tunnels in all.iter_mut() {
                 tunnels.set_peer(peer(n), keys);
             }

@@ -41,16 +41,8 @@ pub(crate) struct Link {
     pub(crate) key: Option<[u8; 32]>,
     /// What the handshake has proved of the other side; `None` before its end, and after a handover.
     pub(crate) proof: Option<Proof>,
-    /// The ciphers that the other side listed in the handshake; older releases list none.
+    /// The ciphers that the other side listed in the handshake.
     pub(crate) ciphers: Vec<Suite>,
-    /// True if the other side reassembles fragmented packets.
-    pub(crate) reassembles: bool,
-    /// True if the other side supports lanes and data streams.
-    pub(crate) knows_paths: bool,
-    /// True if the other side is known to read path options.
-    pub(crate) reads_path_options: bool,
-    /// True if the other side reads introductions.
-    pub(crate) reads_introductions: bool,
     /// The certificate that the other side has shown or published, not necessarily valid.
     pub(crate) certificate: Option<Box<Certificate>>,
     /// True once we have sent our `Hello`.
@@ -107,7 +99,7 @@ pub(crate) struct Up {
     pub(crate) lanes: LaneProbes,
     pub(crate) cost: PublishedCost,
     pub(crate) tickets: Tickets,
-    /// The neighbour's path options; `None` from a release that keeps no list of paths.
+    /// The neighbour's path options; `None` until they have arrived.
     pub(crate) their_options: Option<PathOptions>,
     pub(crate) segments: Segments,
     /// Set when TCP has ended: the time at which the connection ends too, unless the neighbour continues in segments,
@@ -115,8 +107,6 @@ pub(crate) struct Up {
     pub(crate) in_doubt: Option<(Instant, Reason)>,
     /// True if the neighbour has announced that its router exits.
     pub(crate) is_exiting: bool,
-    /// True if a predecessor made the connection, so that the neighbour may have been upgraded since the handshake.
-    pub(crate) is_resumed: bool,
     /// The time at which the next keepalive is due.
     pub(crate) keepalive_at: Instant,
     /// True once the caller has reported that both ends have equal address rings and policies.
@@ -149,10 +139,6 @@ impl Link {
             key: None,
             proof: None,
             ciphers: Vec::new(),
-            reassembles: false,
-            knows_paths: false,
-            reads_path_options: false,
-            reads_introductions: false,
             certificate: None,
             greeted: false,
             hello: None,
@@ -222,7 +208,6 @@ impl Link {
             tcp: if self.side == Side::Initiator { self.remote } else { udp },
             mtu,
             is_direct: !self.is_punched(),
-            has_streams: self.knows_paths && !self.is_punched(),
             epoch,
         }
     }
@@ -322,7 +307,6 @@ impl Up {
             segments: Segments::default(),
             in_doubt: None,
             is_exiting: false,
-            is_resumed: false,
             keepalive_at: now + KEEPALIVE_INTERVAL,
             synced: false,
             we_ready: false,

@@ -72,7 +72,7 @@ impl Segments {
     }
 
     /// Returns whether our bytes are numbered.
-    pub(crate) fn is_sending(&self) -> bool {
+    fn is_sending(&self) -> bool {
         self.acknowledged.is_some()
     }
 

@@ -28,10 +28,6 @@ impl Tickets {
     pub(crate) fn admits(&self, ticket: Ticket) -> bool {
         self.issued.contains(&ticket)
     }
-
-    pub(crate) fn withdraw_all(&mut self) {
-        self.issued.clear();
-    }
 }
 
 /// The number of the newest tickets that are valid.

@@ -38,8 +38,6 @@ pub enum Rank {
     Silent,
     /// The path is not probed, since it could not be better.
     NotTried,
-    /// The path is not probed, since the neighbour's release supports only one path at a time.
-    OldRelease,
     /// The path is UDP, and an operator has forced TCP.
     Forbidden,
 }
@@ -141,12 +139,6 @@ impl Paths {
         self.options.is_some_and(|options| options.is_tcp_only) && !path.is_tcp()
     }
 
-    /// Returns whether the neighbour lets us probe a path while the one in use works. Release 0.2.0 treats every
-    /// heartbeat as a change of address, and keeps a data stream only while UDP fails.
-    pub(super) fn may_try(&self, path: &Path) -> bool {
-        self.options.is_some() || (self.in_use.is_tcp() && !path.is_tcp())
-    }
-
     /// Selects the first TCP path before it works, so that a connection that is forced to TCP sends no datagram at all.
     pub(super) fn begin_with_tcp(&mut self, now: Instant) {
         if let Some(first) = self.others.iter().position(|path| path.source == Source::First && path.is_tcp()) {
@@ -197,16 +189,13 @@ impl Paths {
         if self.is_forbidden(path) {
             Rank::Forbidden
         } else if path.plan.is_resting() {
-            if self.may_try(path) { Rank::NotTried } else { Rank::OldRelease }
+            Rank::NotTried
         } else if !path.liveness.is_alive() {
             if self.is_still_candidate(path) { Rank::Silent } else { Rank::NotBetter }
         } else if path.is_black_hole() {
             Rank::DropsLongDatagrams
-        } else if !self.may_try(path) || !self.would_win(path, path.cost()) {
+        } else if !self.would_win(path, path.cost()) {
             Rank::NotBetter
-        } else if self.options.is_none() {
-            // Release 0.2.0 closes its stream soon after UDP works again.
-            Rank::Better
         } else if let Some(until) = path.hold_down.until(now) {
             Rank::HeldDown(until)
         } else if path.is_proven() && path.liveness.is_reliable() {
@@ -238,7 +227,7 @@ fn status(path: &Path, rank: Rank) -> PathStatus {
     let is_current = match rank {
         Rank::InUse => path.liveness.is_alive(),
         Rank::Better | Rank::NotBetter | Rank::OnTrial | Rank::HeldDown(_) => true,
-        Rank::DropsLongDatagrams | Rank::Silent | Rank::NotTried | Rank::OldRelease | Rank::Forbidden => false,
+        Rank::DropsLongDatagrams | Rank::Silent | Rank::NotTried | Rank::Forbidden => false,
     };
     let rtt = if is_current { path.liveness.rtt() } else { None };
     let measured = rtt.map(|rtt| PathMeasurements {

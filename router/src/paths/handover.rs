@@ -30,41 +30,20 @@ enum HandedTransport {
     Tcp(Option<ConnId>),
 }
 
-/// The address and the heartbeats of a path, as release 0.2.0 hands them over too.
+/// The address and the heartbeats of a path.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct HandedLiveness {
+struct HandedLiveness {
     remote: SocketAddr,
     state: State,
     replied_at: Option<Moment>,
     rtt: Option<Duration>,
-    /// The verdicts on delay and loss. Release 0.2.0 calls the field `quality`, and could not read our form of it under
-    /// that name.
-    #[serde(default, alias = "quality")]
+    /// The verdicts on delay and loss.
     verdicts: Quality,
     /// The stamp of the neighbour's newest request, on whichever path.
     newest_request: Option<u64>,
-    /// The number of unanswered heartbeats. Always written as zero; only release 0.2.0 reads it.
-    unanswered: u32,
 }
 
 impl HandedPath {
-    /// Converts the paths that release 0.2.0 hands over: one by UDP, and perhaps a data stream. The path in use comes
-    /// first.
-    pub(crate) fn from_release_0_2(
-        udp: HandedLiveness,
-        limit: u16,
-        stream: Option<(ConnId, HandedLiveness)>,
-        is_stream_in_use: bool,
-    ) -> Vec<Self> {
-        let mut paths = vec![Self { source: Source::First, transport: HandedTransport::Udp(limit), liveness: udp }];
-        if let Some((id, liveness)) = stream {
-            let stream = Self { source: Source::Learned, transport: HandedTransport::Tcp(Some(id)), liveness };
-            let position = if is_stream_in_use { 0 } else { 1 };
-            paths.insert(position, stream);
-        }
-        paths
-    }
-
     /// Returns the path's data stream, if it has one.
     pub(crate) fn stream(&self) -> Option<ConnId> {
         match self.transport {
@@ -89,11 +68,6 @@ impl Paths {
         paths.collect()
     }
 
-    /// Returns the one UDP path that release 0.2.0 expects in a handover.
-    pub(crate) fn hand_over_udp(&self, now: Instant) -> HandedLiveness {
-        self.hand_over_liveness(self.udp(), now)
-    }
-
     /// Restores the paths that the previous process has handed over. Returns `None` if there are none.
     pub(crate) fn resume(start: InitialPaths, handed: Vec<HandedPath>, now: Instant) -> Option<Self> {
         let mut paths = Self::new(start, now);
@@ -110,7 +84,7 @@ impl Paths {
     }
 
     fn resume_path(&mut self, handed: HandedPath, now: Instant) -> Path {
-        let HandedLiveness { remote, state, replied_at, rtt, verdicts, newest_request, .. } = handed.liveness;
+        let HandedLiveness { remote, state, replied_at, rtt, verdicts, newest_request } = handed.liveness;
         self.newest_request = self.newest_request.max(newest_request);
         let mut path = match handed.transport {
             HandedTransport::Udp(_) => self.new_udp_path(remote, handed.source, now),
@@ -138,7 +112,6 @@ impl Paths {
             rtt: path.liveness.rtt(),
             verdicts: path.liveness.quality.clone(),
             newest_request: self.newest_request,
-            unanswered: 0,
         }
     }
 }

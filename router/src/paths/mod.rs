@@ -36,7 +36,7 @@ use weft_wire::message::{Heartbeat, Probe};
 
 pub(crate) use addresses::Addresses;
 pub use choice::{PathChange, PathMeasurements, PathStatus, Rank};
-pub(crate) use handover::{HandedLiveness, HandedPath};
+pub(crate) use handover::HandedPath;
 pub(crate) use pacing::NeighbourCount;
 use path::{Path, Source, Transport};
 use stream::Stream;
@@ -59,9 +59,7 @@ pub(crate) struct Paths {
     mtu: u16,
     /// True if the control connection has reached the first address, which shows that the address is the neighbour's.
     is_direct: bool,
-    /// True if the neighbour supports data streams.
-    has_streams: bool,
-    /// The options that the operators of both ends have set; `None` unless the neighbour keeps a list of paths too.
+    /// The options that the operators of both ends have set; `None` until the neighbour's have arrived.
     options: Option<PathOptions>,
     /// True if TCP to the first address has fallen silent, and no data stream has answered since.
     is_tcp_in_doubt: bool,
@@ -89,7 +87,6 @@ pub(crate) struct InitialPaths {
     pub(crate) tcp: SocketAddr,
     pub(crate) mtu: u16,
     pub(crate) is_direct: bool,
-    pub(crate) has_streams: bool,
     pub(crate) epoch: Instant,
 }
 
@@ -142,7 +139,6 @@ impl Paths {
             underlay: Underlay::default(),
             mtu: start.mtu,
             is_direct: start.is_direct,
-            has_streams: start.has_streams,
             options: None,
             is_tcp_in_doubt: false,
             neighbours: NeighbourCount::default(),
@@ -158,7 +154,7 @@ impl Paths {
         paths
     }
 
-    /// Applies the options that the two operators have set. Called only if the neighbour keeps a list of paths too.
+    /// Applies the options that the two operators have set.
     pub(crate) fn set_options(&mut self, options: PathOptions, now: Instant) {
         self.options = Some(options);
         if self.is_forbidden(&self.in_use) && !self.in_use.liveness.was_probed() && !self.has_worked() {
@@ -244,7 +240,7 @@ impl Paths {
 
     /// Tries data streams until one shows that TCP still passes. Called when the control connection has fallen silent.
     pub(crate) fn doubt_tcp(&mut self, now: Instant) {
-        self.is_tcp_in_doubt = self.has_streams;
+        self.is_tcp_in_doubt = self.is_direct;
         self.update(now);
     }
 
@@ -286,9 +282,8 @@ impl Paths {
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         self.update(now);
 
-        let has_trials = self.options.is_some();
         let mut stamp = self.next_stamp(now);
-        let others = self.others.iter_mut().map(|path| (path, has_trials));
+        let others = self.others.iter_mut().map(|path| (path, true));
         for (path, is_trial) in iter::once((&mut self.in_use, false)).chain(others) {
             if heartbeat_at(path, now).is_some_and(|at| at <= now) {
                 self.actions.extend(send_heartbeat(path, stamp, is_trial, now));

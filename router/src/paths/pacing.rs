@@ -109,7 +109,7 @@ impl Paths {
             return plan;
         }
 
-        let could_win = self.may_try(path) && self.would_win(path, self.least_possible_cost(path));
+        let could_win = self.would_win(path, self.least_possible_cost(path));
         // The neighbour may use a stream that we do not, and it sends nothing before our first heartbeat.
         let is_open_stream = path.is_tcp() && path.via().is_some();
         if !could_win && !is_open_stream && !self.is_tcp_check(path) {
@@ -185,11 +185,12 @@ impl Paths {
     fn next_opening(&self, path: &Path, is_urgent: bool, now: Instant) -> Option<Instant> {
         let stream = path.stream().filter(|stream| stream.id().is_none())?;
         let can_open = match path.source {
-            Source::First => self.has_streams,
-            Source::Named => self.options.is_some(),
+            Source::First => self.is_direct,
+            Source::Named => true,
             Source::Learned => false,
         };
-        if !can_open || self.has_other_stream(path) {
+        // The neighbour's ticket comes with its options.
+        if !can_open || self.options.is_none() || self.has_other_stream(path) {
             return None;
         }
 

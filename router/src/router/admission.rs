@@ -12,9 +12,9 @@ use weft_trust::{Binary, Certificate, InvitationId, Member};
 use weft_wire::control::{Control, Hello, Introduction, Refusal, RefusalReason};
 use weft_wire::{PeerName, PeerUid};
 
+use super::Router;
 use super::teardown::{End, InheritedState};
 use super::verdict::{Judge, Verdict};
-use super::{NetworkSettings, Router};
 use crate::control::Joining;
 use crate::frames::tunnels::{PeerKeys, Tunnels};
 use crate::key_rotation::Keys;
@@ -53,9 +53,6 @@ impl Router {
         if hello.port == 0 {
             self.refuse_unexpected(conn, "hello without a port", now);
             return;
-        }
-        if self.conns.links.get(&conn).is_some_and(|link| !link.reads_introductions) {
-            self.adopt(conn, NetworkSettings::in_hello(&hello), now);
         }
 
         let Some(link) = self.conns.links.get_mut(&conn) else {
@@ -195,7 +192,7 @@ impl Router {
             return;
         };
         // A connection without a common cipher has been refused already.
-        let Ok(suite) = self.judge().cipher(conn, &hello) else {
+        let Some(Ok(suite)) = self.conns.links.get(&conn).map(|link| self.judge().cipher(link)) else {
             return;
         };
         let Some(link) = self.conns.links.get_mut(&conn) else {
@@ -204,12 +201,11 @@ impl Router {
 
         let keys = Keys::new(suite, now);
         let mut up = Up::new(keys, Paths::new(link.first_paths(self.config.mtu, self.epoch), now), now);
-        up.has_lanes = link.knows_paths && !link.is_punched();
+        up.has_lanes = !link.is_punched();
         up.synced = inherited.synced;
         up.is_public = inherited.is_public;
         up.announced = inherited.announced || !self.conns.relays.contains(conn);
         let announced = up.announced;
-        let reads_path_options = link.reads_path_options;
         link.stage = Stage::Up(Box::new(up));
 
         let peer = hello.name;
@@ -236,9 +232,7 @@ impl Router {
         self.peers_changed(now);
 
         // The options precede the key, so that the neighbour has them before it can send a datagram.
-        if reads_path_options {
-            self.send_path_options(conn, now);
-        }
+        self.send_path_options(conn, now);
         self.offer_key(conn, now);
         self.update_addresses(peer, now);
         self.update_datapath(conn, now);

@@ -5,7 +5,6 @@
 //! only says whose they are.
 //!
 //! Each side holds a ticket of the other's in advance, so that it can open a stream while the control connection is down.
-//! Release 0.2.0 issues a ticket on demand, and expects a dial in return.
 //!
 //! Invariant: `Conns::streams` names exactly the streams of the connections that are up.
 
@@ -25,37 +24,19 @@ impl Router {
         let Some(link) = self.conns.links.get(&conn) else {
             return;
         };
-        let has_tickets_in_advance = link.up().is_some_and(|up| up.their_options.is_some());
-        match (link.side, has_tickets_in_advance) {
-            (Side::Responder, false) => self.issue_ticket(conn, now),
-            (Side::Initiator, false) => self.send_control(conn, &Control::StreamRequest, now),
-            (Side::Responder, true) if is_first => self.send_control(conn, &Control::StreamRequest, now),
-            (_, true) => self.dial_stream(conn, to, now),
+        if link.side == Side::Responder && is_first {
+            self.send_control(conn, &Control::StreamRequest, now);
+        } else {
+            self.dial_stream(conn, to, now);
         }
     }
 
     /// Handles the neighbour's request for a data stream beside this connection.
     pub(super) fn handle_stream_request(&mut self, conn: ConnId, now: Instant) {
-        match self.conns.links.get(&conn).map(|link| (link.side, link.remote)) {
-            Some((Side::Initiator, remote)) => self.dial_stream(conn, remote, now),
-            Some((Side::Responder, _)) => self.issue_ticket(conn, now),
-            None => {}
-        }
-    }
-
-    /// Handles a ticket from the neighbour.
-    pub(super) fn handle_ticket(&mut self, conn: ConnId, ticket: Ticket, now: Instant) {
-        let Some(link) = self.conns.links.get_mut(&conn) else {
-            return;
-        };
-        let we_dial = link.side == Side::Initiator;
-        let remote = link.remote;
-        let Some(up) = link.up_mut() else {
-            return;
-        };
-        up.tickets.theirs = Some(ticket);
-        if we_dial && up.their_options.is_none() {
-            self.dial_stream(conn, remote, now);
+        if let Some(link) = self.conns.links.get(&conn)
+            && link.side == Side::Initiator
+        {
+            self.dial_stream(conn, link.remote, now);
         }
     }
 
@@ -92,10 +73,7 @@ impl Router {
         self.handshakes.finish(link.remote.ip());
         self.conns.streams.insert(stream, conn);
         self.events.push_back(Event::InstallStream { conn, stream, opening: Vec::new() });
-        match self.conns.links.up_mut(conn) {
-            Some(up) if up.their_options.is_none() => up.tickets.withdraw_all(),
-            Some(_) | None => self.issue_ticket(conn, now),
-        }
+        self.issue_ticket(conn, now);
         self.update_paths(conn, |paths| paths.handle_accepted(stream, link.remote, now), now);
     }
 

@@ -30,7 +30,7 @@ impl Router {
         };
         match message {
             Control::StreamRequest => self.handle_stream_request(conn, now),
-            Control::StreamTicket(ticket) => self.handle_ticket(conn, ticket, now),
+            Control::StreamTicket(ticket) => up.tickets.theirs = Some(ticket),
             Control::PathOptions(options) => self.handle_path_options(conn, options, now),
             Control::Gossip(_) | Control::Routed(_) | Control::FastDatapath(_) | Control::Relayed(_)
                 if self.conns.relays.contains(conn) =>
@@ -59,15 +59,11 @@ impl Router {
         }
     }
 
-    /// Renews the keys of frames, after a key exchange if the peer takes part in one.
+    /// Renews the keys of frames, after a key exchange.
     pub(super) fn renew_keys(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        if !link.name().is_some_and(|peer| self.key_exchangers.contains(&peer)) {
-            self.offer_key(conn, now);
-            return;
-        }
         if link.up_mut().is_some_and(|up| !up.keys.await_exchange(now)) {
             self.disconnect(conn, Reason::KeyExhausted, now);
             return;
@@ -188,26 +184,14 @@ impl Router {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        let joins = link.reassembles;
         let Some((peer, up)) = link.name().zip(link.up_mut()) else {
             return;
         };
         let renew = up.keys.handle_offer(now);
         let remote = up.selection.remote;
         let limit = up.selection.limit;
-        // Every router that sends path options reads bundles, and it sends them before its first key.
-        let reads_bundles = up.their_options.is_some();
         let has_lanes = up.has_lanes;
-        self.events.push_back(Event::InstallSend {
-            conn,
-            peer,
-            key,
-            remote,
-            limit,
-            reassembles: joins,
-            reads_bundles,
-            has_lanes,
-        });
+        self.events.push_back(Event::InstallSend { conn, peer, key, remote, limit, has_lanes });
         if renew {
             self.offer_key(conn, now);
         }

@@ -27,7 +27,7 @@ use crate::neighbours::relayed::Relay;
 use crate::neighbours::segments::{HandedSegments, Segments};
 use crate::neighbours::tickets::Tickets;
 use crate::paths::cost::PublishedCost;
-use crate::paths::{HandedLiveness, HandedPath, Paths};
+use crate::paths::{HandedPath, Paths};
 use crate::probes::lanes::LaneProbes;
 use crate::{ConnId, Event, Identity, Target};
 
@@ -42,10 +42,8 @@ pub struct HandedRouter {
     targets: Vec<(Target, PeerName)>,
     connections: Vec<HandedConnection>,
     /// The connections that end with the predecessor. The data plane may have keys for them.
-    #[serde(default)]
     ended: Vec<ConnId>,
-    /// The secret tunnel key that nothing has been sent with yet. Release 0.2.0 passes its key on under another name
-    /// and without its replay windows, so that key is ignored.
+    /// The secret tunnel key that nothing has been sent with yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tunnel_key: Option<Bytes>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -85,17 +83,14 @@ struct HandedConnection {
     /// The neighbour's certificate, in a network with certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     certificate: Option<Certificate>,
-    joins: bool,
-    #[serde(default)]
+    /// Whether the neighbour reassembles packets, as release 0.5.0 reports it. A connection that dates from a handshake
+    /// without this capability is made anew.
+    #[serde(skip_serializing)]
+    joins: Option<bool>,
     paths: HandedPaths,
     is_trusted: bool,
     keys: Keys<Moment>,
-    /// The liveness of the single UDP path that release 0.2.0 has.
-    liveness: HandedLiveness,
-    /// The maximum datagram size of that UDP path.
-    limit: u16,
-    #[serde(default)]
-    segments: Option<HandedSegments>,
+    segments: HandedSegments,
     synced: bool,
     we_ready: bool,
     they_ready: bool,
@@ -104,22 +99,16 @@ struct HandedConnection {
 }
 
 /// The paths of a connection.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct HandedPaths {
-    /// True if the neighbour supports lanes and data streams.
+    /// True if the link may have further lanes.
     has_more: bool,
     lanes: Lanes,
     cost: u16,
     list: Vec<HandedPath>,
     tickets: Tickets,
+    /// The neighbour's path options. A connection without them is made anew.
     their_options: Option<PathOptions>,
-    /// The single data stream that release 0.2.0 sends in place of `list`.
-    #[serde(skip_serializing)]
-    stream: Option<(ConnId, HandedLiveness)>,
-    /// The data stream that frames take, as release 0.2.0 sends it.
-    #[serde(skip_serializing)]
-    in_use: Option<ConnId>,
 }
 
 impl HandedRouter {
@@ -131,22 +120,12 @@ impl HandedRouter {
 
 impl HandedConnection {
     fn streams(&self) -> Vec<ConnId> {
-        let is_detached = self.segments.as_ref().is_some_and(|segments| segments.is_detached);
         let mut streams = Vec::new();
-        if self.relay.is_none() && !is_detached {
+        if self.relay.is_none() && !self.segments.is_detached {
             streams.push(self.conn);
         }
-        streams.extend(self.path_list().iter().filter_map(HandedPath::stream));
+        streams.extend(self.paths.list.iter().filter_map(HandedPath::stream));
         streams
-    }
-
-    fn path_list(&self) -> Vec<HandedPath> {
-        if self.paths.list.is_empty() {
-            let is_stream_in_use = self.paths.in_use.is_some();
-            HandedPath::from_release_0_2(self.liveness.clone(), self.limit, self.paths.stream.clone(), is_stream_in_use)
-        } else {
-            self.paths.list.clone()
-        }
     }
 }
 
@@ -169,14 +148,8 @@ impl Router {
             .filter(|conn| connections.iter().all(|handed| handed.conn != *conn))
             .collect();
 
-        let mut terms = self.terms();
-        // Release 0.2.0 can go on with connections on which nobody has used what it lacks.
-        if !self.conns.links.values().filter_map(Link::up).any(|up| up.segments.is_sending()) {
-            terms.capabilities.remove(&PATH_OPTIONS);
-        }
-
         HandedRouter {
-            terms,
+            terms: self.terms(),
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
@@ -209,6 +182,7 @@ impl Router {
             self.trust.tunnels.resume(&handed.tunnel_windows);
         }
 
+        // Release 0.5.0 omits this capability from its terms when no link uses it.
         handed.terms.capabilities.insert(PATH_OPTIONS);
         let has_same_terms = is_same_network && handed.terms == self.terms();
         self.events.extend(handed.ended.into_iter().map(|conn| Event::Uninstall { conn }));
@@ -267,7 +241,7 @@ impl Router {
             channel: link.channel.hand_over()?,
             key: link.key?.into(),
             certificate: link.certificate.as_deref().or(self.certificates().get(&hello.name)).cloned(),
-            joins: link.reassembles,
+            joins: None,
             paths: HandedPaths {
                 has_more: up.has_lanes,
                 lanes: up.lanes.open(),
@@ -275,13 +249,10 @@ impl Router {
                 list: up.paths.hand_over(now),
                 tickets: up.tickets.clone(),
                 their_options: up.their_options,
-                ..HandedPaths::default()
             },
-            segments: Some(up.segments.hand_over()),
+            segments: up.segments.hand_over(),
             is_trusted: self.config.trusts(link.remote.ip()),
             keys: up.keys.convert_times(|at| Moment::of(at, now)),
-            liveness: up.paths.hand_over_udp(now),
-            limit: up.selection.limit,
             synced: up.synced,
             we_ready: up.we_ready,
             they_ready: up.they_ready,
@@ -295,6 +266,10 @@ impl Router {
         let Ok(Control::Hello(hello)) = Control::parse(&handed.hello.0) else {
             return None;
         };
+        if handed.joins == Some(false) {
+            return None;
+        }
+        let their_options = handed.paths.their_options?;
         let conn = handed.conn;
         let peer = hello.name;
         let side = match handed.origin {
@@ -302,28 +277,22 @@ impl Router {
             Origin::Inbound | Origin::Relayed { .. } => Side::Responder,
         };
         let keys = handed.keys.convert_times(|moment| moment.at(now));
-        let list = handed.path_list();
 
         let channel = Channel::resume(side, handed.channel)?;
         let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
         link.key = Some(handed.key.key()?);
         link.hello = Some(hello.clone());
-        link.reassembles = handed.joins;
-        link.knows_paths = handed.paths.has_more;
         link.greeted = true;
 
-        let paths = Paths::resume(link.first_paths(self.config.mtu, self.epoch), list, now)?;
+        let paths = Paths::resume(link.first_paths(self.config.mtu, self.epoch), handed.paths.list, now)?;
         self.conns.streams.extend(paths.streams().map(|stream| (stream, conn)));
-        let segments = handed.segments.map(Segments::resume).unwrap_or_default();
-        let has_sent_options = segments.is_sending();
         link.stage = Stage::Up(Box::new(Up {
             has_lanes: handed.paths.has_more,
             lanes: LaneProbes::new(handed.paths.lanes, now),
             cost: PublishedCost::resume(handed.paths.cost, now),
             tickets: handed.paths.tickets,
-            their_options: handed.paths.their_options,
-            segments,
-            is_resumed: true,
+            their_options: Some(their_options),
+            segments: Segments::resume(handed.segments),
             // The neighbour's keepalive timeout has been running since the predecessor's last message.
             keepalive_at: now,
             synced: handed.synced,
@@ -332,7 +301,6 @@ impl Router {
             is_public: handed.is_public,
             ..Up::new(keys, paths, now)
         }));
-        link.reads_introductions = handed.certificate.is_some();
         link.certificate = handed.certificate.map(Box::new);
 
         self.conns.links.insert(conn, link);
@@ -348,14 +316,10 @@ impl Router {
 
         self.targets.peer_connected(peer, conn);
         self.announce(conn, hello, now);
-        if let Some(theirs) = handed.paths.their_options {
-            let options = self.config.joint_options(theirs);
-            self.update_paths(conn, |paths| paths.set_options(options, now), now);
-        }
+        let options = self.config.joint_options(their_options);
+        self.update_paths(conn, |paths| paths.set_options(options, now), now);
         // The successor may have been started with other options.
-        if has_sent_options {
-            self.send_path_options(conn, now);
-        }
+        self.send_path_options(conn, now);
         Some(())
     }
 }

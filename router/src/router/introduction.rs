@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_trust::{Binary, Member};
-use weft_wire::control::{Hello, Introduction};
+use weft_wire::control::Introduction;
 
 /// The settings that all hosts of a network share, by the names of their flags.
 #[derive(Debug, Clone, Default)]
@@ -35,13 +35,6 @@ impl NetworkSettings {
             settings: self.values.clone().into_iter().collect(),
         };
         if introduction == Introduction::default() { None } else { Some(introduction) }
-    }
-
-    /// Extracts the settings from a `Hello`, for release 0.2.0, which sends no introduction.
-    pub(super) fn in_hello(hello: &Hello) -> Vec<(String, String)> {
-        let settings = [(Self::MTU, hello.mtu.to_string()), (Self::RANGES, hello.pools.join(","))];
-        let given = settings.into_iter().filter(|(_, value)| !value.is_empty());
-        given.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 
     /// Returns the settings of a target that this host would adopt; `None` if it has all of them already.

@@ -17,6 +17,7 @@
 //! These parts have their own types. They decide or keep state, and never send on a connection or end one:
 //!
 //! * `verdict.rs`: which connection to a peer is kept; refusals, clones, duplicates.
+//! * `release.rs`: which releases are too old to connect.
 //! * `connection_budget.rs`: which peers are worth a connection when there are too many for all.
 //! * `introduction.rs`, `trust.rs`, `revocation.rs`: the network's settings, certificates, and revoked peers.
 //! * `datapaths.rs`: the fast datapath to each peer.
@@ -43,6 +44,7 @@ mod outbound;
 mod pairing;
 mod paths;
 mod relayed_control;
+mod release;
 mod report;
 mod revocation;
 mod teardown;
@@ -52,7 +54,6 @@ mod trust;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -90,6 +91,7 @@ pub use handover::HandedRouter;
 pub use introduction::NetworkSettings;
 pub use outbound::PeerInfo;
 pub use paths::Usage;
+pub use release::TOO_OLD;
 
 /// The control side of one peer.
 #[derive(Debug)]
@@ -110,8 +112,6 @@ pub struct Router {
     targets: Targets,
     discovery: Discovery,
     selection: NeighbourSelection,
-    /// The peers that take part in key exchanges. A handshake cannot tell, since a connection outlasts upgrades.
-    key_exchangers: BTreeSet<PeerName>,
     /// The subnets of this host's tunnel interfaces, such as a VPN's.
     tunnel_subnets: Vec<Subnet>,
     /// The time until which this host counts as moving enough frames to fill a queue.
@@ -191,7 +191,6 @@ impl Router {
             targets: Targets::default(),
             discovery: Discovery::new(config.name),
             selection: NeighbourSelection::new(config.name, config.conn_limit),
-            key_exchangers: BTreeSet::new(),
             tunnel_subnets: Vec::new(),
             loaded_until: None,
             handshakes: HandshakeLimits::default(),
@@ -320,7 +319,6 @@ impl Router {
 
     /// Removes a peer that is gone from gossip: discovery stops dialling it, and no route leads to it.
     pub fn handle_peer_gone(&mut self, peer: PeerName, now: Instant) {
-        self.key_exchangers.remove(&peer);
         if self.mesh.remove(peer, now) {
             self.peers_changed(now);
         }
@@ -556,10 +554,11 @@ impl Router {
         link.key = Some(key);
         link.proof = Some(shown.proof);
         link.ciphers = ciphers::parse(&shown.ciphers);
-        link.reassembles = ciphers::reassembles(&shown.ciphers);
-        link.knows_paths = ciphers::knows_paths(&shown.ciphers);
-        link.reads_path_options = ciphers::reads_path_options(&shown.ciphers);
-        link.reads_introductions = ciphers::reads_introductions(&shown.ciphers);
+        // Such a router would drop the connection at our introduction, before its `Hello` has named its version.
+        if link.side == Side::Initiator && !ciphers::reads_introductions(&shown.ciphers) {
+            self.end(conn, End::Refuse(release::refusal("the dialled host")), now);
+            return;
+        }
         if let Origin::Target(target) = link.origin.clone() {
             self.targets.set_handshake_key(&target, link.remote, key);
             if self.handle_answer(conn, &target, &key, &shown.findings, now) {
@@ -575,7 +574,7 @@ impl Router {
             return;
         };
         let side = link.side;
-        let wants_introduction = link.reads_introductions && link.channel.invitation().is_none();
+        let wants_introduction = link.channel.invitation().is_none();
         match self.check_acquainted(conn) {
             Ok(()) => {}
             Err(end) if side == Side::Initiator => return self.end(conn, end, now),
@@ -788,7 +787,7 @@ impl Conns {
             let state = LinkState {
                 established: self.links.get(&conn).is_some_and(Link::is_established),
                 relayed: self.relays.contains(conn),
-                cost: self.links.up(conn).map(|up| up.cost.value() + config.surcharge()),
+                cost: self.links.up(conn).map_or(0, |up| up.cost.value() + config.surcharge()),
             };
             if state.established || !state.relayed {
                 states.insert(peer, state);

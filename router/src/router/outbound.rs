@@ -25,10 +25,6 @@ pub struct PeerInfo {
     pub datagrams: Vec<SocketAddr>,
     /// Further addresses of the peer's network interfaces. They are tried as paths, but not dialled for a connection.
     pub interfaces: Vec<SocketAddr>,
-    /// True if the peer's router reads path options.
-    pub reads_path_options: bool,
-    /// True if the peer's router takes part in key exchanges on a connection that is up.
-    pub exchanges_keys: bool,
 }
 
 impl Router {
@@ -100,23 +96,10 @@ impl Router {
 
     /// Handles a peer's addresses from gossip.
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
-        if info.exchanges_keys {
-            self.key_exchangers.insert(peer);
-        } else {
-            self.key_exchangers.remove(&peer);
-        }
         let connected = self.conns.peers.get(&peer).copied();
         if self.config.discovery {
             self.discovery.handle_peer_info(peer, &info, connected, &mut self.rng, now);
             self.update_addresses(peer, now);
-        }
-        // A connection outlasts the upgrades of both its ends, and its handshake knows nothing of them.
-        if let Some(conn) = connected {
-            let lacks_our_options =
-                self.conns.links.up(conn).is_some_and(|up| up.is_resumed && !up.segments.is_sending());
-            if info.reads_path_options && lacks_our_options {
-                self.send_path_options(conn, now);
-            }
         }
         self.finish(now);
     }

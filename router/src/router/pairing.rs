@@ -238,7 +238,7 @@ impl Router {
 }
 
 /// The text with which a host of an open network is refused.
-const OPEN_HOST: &str = "one end runs weft 0.5.0 or older without a password, which admits anybody: upgrade it, and run `weft connect` on both";
+const OPEN_HOST: &str = "one end runs weft 0.5.0 or older without a password, which admits anybody: upgrade it (an older one to 0.5.0 first), and run `weft connect` on both";
 /// The time that the other targets have to answer: the three round trips of a handshake around half the world.
 const INQUIRY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The least time between two searches, which bounds the dials that a stranger can cause.

@@ -121,7 +121,7 @@ impl Router {
         }
     }
 
-    /// Applies a neighbour's path options, and replies with ours unless they were sent already.
+    /// Applies a neighbour's path options.
     pub(super) fn handle_path_options(&mut self, conn: ConnId, theirs: PathOptions, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
@@ -132,9 +132,6 @@ impl Router {
         };
         up.their_options = Some(theirs);
         up.segments.begin_receiving(unread);
-        if !up.segments.is_sending() {
-            self.send_path_options(conn, now);
-        }
         let options = self.config.joint_options(theirs);
         self.update_paths(conn, |paths| paths.set_options(options, now), now);
     }

@@ -1,7 +1,7 @@
 //! The router's checks in a network with certificates: which peers may be neighbours, and who has sent a message.
 //!
 //! A neighbour's certificate must name the key of its handshake. A message that others pass on takes the tunnel from its
-//! source to its destination. If either runs release 0.2.0 it is signed instead, and a relay can read and repeat it.
+//! source to its destination. Until the tunnel's keys have arrived it is signed instead, and a relay can read and repeat it.
 //!
 //! ```text
 //!  '#' (1) | message, sealed as in `frames::tunnels`
@@ -133,9 +133,7 @@ impl Trust {
                 format!("the certificate of {host} is not valid, because {why}; to get another, run there {invite}")
             }
         };
-        // Release 0.2.0 could not read the other reason.
-        let reason = if link.reads_introductions { RefusalReason::Certificate } else { RefusalReason::WrongPassword };
-        Err(Refusal::new(reason, text))
+        Err(Refusal::new(RefusalReason::Certificate, text))
     }
 
     /// Seals or signs a message for a peer that is no neighbour, if we have a certificate.
@@ -158,7 +156,7 @@ impl Trust {
         let member = if is_from_source { None } else { self.enforced() };
         let signed = match routed.body.split_first() {
             Some((&SEALED, sealed)) => return self.tunnels.open_message(routed.source, routed.destination, sealed),
-            // This source seals its messages, so a signed one may be a recording from before an upgrade.
+            // This source seals its messages, so a signed one may be a recording from before its keys arrived.
             Some((&SIGNED, _)) if member.is_some() && self.tunnels.carries_messages(routed.source) => return None,
             Some((&SIGNED, signed)) => signed,
             Some(_) | None if member.is_some() => return None,

@@ -15,10 +15,10 @@ use std::net::SocketAddr;
 use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
 use weft_wire::{PeerName, Subnet};
 
-use super::Conns;
 use super::connection_budget::{Budget, Slot};
 use super::trust::Trust;
-use crate::ciphers::{agree, assumed_for_unlisted};
+use super::{Conns, release};
+use crate::ciphers::agree;
 use crate::control::Side;
 use crate::identity::name_of_key;
 use crate::neighbours::link::Link;
@@ -93,10 +93,11 @@ impl Judge<'_> {
     /// Runs the checks that do not depend on other connections.
     fn check(&self, conn: ConnId, link: &Link, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
         self.check_not_ourselves(key, hello)?;
+        release::check(hello)?;
         self.trust.check_certificate(link)?;
         self.check_relayed(conn, key, hello)?;
         self.check_pools(hello)?;
-        self.cipher(conn, hello)?;
+        self.cipher(link)?;
         Ok(())
     }
 
@@ -144,12 +145,9 @@ impl Judge<'_> {
     }
 
     /// Chooses the cipher for a connection's frames from those that both ends support.
-    pub(super) fn cipher(&self, conn: ConnId, hello: &Hello) -> Result<Suite, Refusal> {
+    pub(super) fn cipher(&self, link: &Link) -> Result<Suite, Refusal> {
         let ours = &self.config.ciphers;
-        let theirs = match self.conns.links.get(&conn) {
-            Some(link) if !link.ciphers.is_empty() => link.ciphers.as_slice(),
-            Some(_) | None => assumed_for_unlisted(hello.aes),
-        };
+        let theirs = &link.ciphers;
         agree(ours, theirs).ok_or_else(|| {
             let ours = cipher_names(ours);
             let theirs = cipher_names(theirs);

@@ -1,11 +1,9 @@
 //! The cost of each link for a frame: a fixed price for the hop, plus the worse of the costs that its two ends have
 //! measured.
 //!
-//! A peer that does not relay says so by the costs of its links. They are so high that release 0.2.0, which knows nothing of
-//! that, takes the same routes as all others wherever there are any.
+//! A peer that does not relay says so by the costs of its links.
 //!
-//! Invariant: all peers route by the same rule, or frames would loop. So while any peer publishes its links without costs,
-//! all links cost the same.
+//! Invariant: all peers route by the same rule, or frames would loop.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -37,9 +35,7 @@ impl Costs {
         let mut costs = Self::default();
         for (from, name) in (0..).zip(graph.names()) {
             for (to, link) in topology.links(*name).into_iter().flatten() {
-                let Some(cost) = link.cost else {
-                    return Self::default();
-                };
+                let cost = link.cost;
                 if cost == 0 {
                     continue;
                 }

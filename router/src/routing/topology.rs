@@ -28,15 +28,15 @@ pub struct LinkState {
     /// True if the link's control connection is relayed: the link carries frames, but no control messages of other
     /// peers.
     pub relayed: bool,
-    /// The link's cost above that of a perfect link, in milliseconds; `None` from a peer that routes by hops alone.
-    pub cost: Option<u16>,
+    /// The link's cost above that of a perfect link, in milliseconds.
+    pub cost: u16,
 }
 
 #[cfg(test)]
 impl LinkState {
     /// Returns the state of a connection that is not relayed.
     pub(crate) const fn direct(established: bool) -> Self {
-        Self { established, relayed: false, cost: Some(0) }
+        Self { established, relayed: false, cost: 0 }
     }
 }
 

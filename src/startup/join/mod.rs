@@ -69,7 +69,7 @@ pub async fn join(client: &Client, token: &Token, dir: &Path, mut report: impl F
     Launched::adopting(joined.settings.clone(), true).save(dir).context("cannot save the network's settings")?;
     let store = Store::open_when_free(dir).await?;
     let mut state = store.load()?.unwrap_or(state);
-    if state.trust.is_none() && !keep_own_rings(&mut state, joined.rings.as_ref())? {
+    if state.trust.is_none() && !keep_own_rings(&mut state, &joined.rings)? {
         state.targets.clear();
         known_hosts::forget(dir).context("cannot forget the hosts of the former network")?;
     }
@@ -154,15 +154,15 @@ async fn add_target(address: String, client: &Client, dir: &Path) -> anyhow::Res
 
 /// Drops the rings of a former network, which could win over those of this one. Containers claim their addresses anew.
 /// Returns whether any ring is the network's, as on a host that was left out of a conversion.
-fn keep_own_rings(state: &mut State, rings: Option<&BTreeMap<String, Option<RingId>>>) -> anyhow::Result<bool> {
+fn keep_own_rings(state: &mut State, rings: &BTreeMap<String, Option<RingId>>) -> anyhow::Result<bool> {
     let mut has_own_ring = false;
     for (range, pool) in std::mem::take(&mut state.pools) {
         let saved = pool.saved()?;
-        let network_ring = rings.and_then(|rings| rings.get(&range));
+        let network_ring = rings.get(&range);
         if saved.ring.as_ref().is_some_and(|ring| network_ring == Some(&Some(ring.id))) {
             has_own_ring = true;
             state.pools.insert(range, pool);
-        } else if !saved.allocations.is_empty() && (rings.is_none() || network_ring.is_some()) {
+        } else if !saved.allocations.is_empty() && network_ring.is_some() {
             let without_ring = SavedPool {
                 ring: None,
                 acceptor: Default::default(),

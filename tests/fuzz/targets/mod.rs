@@ -195,7 +195,7 @@ fn control_corpus() -> Vec<Vec<u8>> {
         trusts: false,
         mtu: 1376,
         pools: vec!["10.32.0.0/12".to_owned()],
-        version: "0.1.0".to_owned(),
+        version: "0.5.0".to_owned(),
     };
     let refusal = Refusal { reason: RefusalReason::Limit, text: "enough".to_owned() };
     let routed = Routed { source: US, destination: THEM, hops: 16, body: vec![1, 2, 3] };
@@ -237,7 +237,7 @@ pub fn router(data: &[u8]) {
         cluster: "weft".to_owned(),
         port: 6783,
         mtu: 1376,
-        version: "0.1.0".to_owned(),
+        version: "0.5.0".to_owned(),
         pools: vec!["10.32.0.0/12".to_owned()],
         conn_limit: 10,
         discovery: true,

@@ -1,5 +1,6 @@
 //! Fixed scenarios of connections, addresses and names, after each of which the cluster must converge.
 
+use weft_gossip::{Entry, PeerInfo};
 use weft_ipam::BootstrapMode;
 use weft_router::Psk;
 
@@ -13,6 +14,25 @@ fn three_peers_that_connect_through_one_all_see_each_other() {
     world.connect(2, 0);
     let took = world.settle();
     assert!(took.as_secs() < 10, "{took:?}");
+}
+
+#[test]
+fn a_relayed_host_that_announces_no_capabilities_is_named_with_the_upgrade_step() {
+    let mut world = World::with_peers(1, 3);
+    world.net.cut.extend([(0, 2), (2, 0)]);
+    world.connect(0, 1);
+    world.connect(2, 1);
+    world.run_secs(10);
+
+    let current = world.peers[2].up().mesh().info().clone();
+    for (info, is_named) in [(PeerInfo { capabilities: None, ..current.clone() }, true), (current, false)] {
+        let now = world.clock(2);
+        world.up(2).mesh_mut().publish(Entry::Peer(info), now);
+        world.run_secs(10);
+        let warnings = world.peers[0].up().status().report(world.now_at(0)).value.warnings;
+        let expected = "n2 runs a weft older than 0.5.0: upgrade it to 0.5.0 first".to_owned();
+        assert_eq!(warnings.contains(&expected), is_named, "{warnings:?}");
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use weft_desired::policy::{Container, ContainerList, Labels, Policy, label_keys};
 use weft_desired::{Part, Subject};
-use weft_gossip::{Capability, Entry, Topic};
+use weft_gossip::{Entry, Topic};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 
@@ -34,8 +34,6 @@ use crate::mesh::Mesh;
 const FORMER_HOLDER_LIFETIME: Duration = Duration::from_secs(60);
 /// The interval at which a request is repeated, since a confirmation may be lost.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// The time that hosts of earlier releases are given to change their rules.
-const UNCONFIRMED_DELAY: Duration = Duration::from_secs(2);
 /// The number of former holders beyond which those of other hosts are not remembered.
 const MAX_FORMER_HOLDERS: usize = 65_536;
 
@@ -68,7 +66,6 @@ struct FormerHolder {
 
 #[derive(Debug)]
 struct Quarantine {
-    since: Instant,
     first_request: u64,
     next_request_at: Instant,
     confirmed: BTreeSet<PeerName>,
@@ -135,15 +132,12 @@ impl Quarantines {
                 self.remember(addr, container, &keys, now);
             }
             let first_request = self.requests + 1;
-            self.open.insert(
-                addr,
-                Quarantine { since: now, first_request, next_request_at: now, confirmed: BTreeSet::new() },
-            );
+            self.open.insert(addr, Quarantine { first_request, next_request_at: now, confirmed: BTreeSet::new() });
         }
 
         let mut ports = BTreeSet::new();
         for (addr, mut quarantine) in std::mem::take(&mut self.open) {
-            if quarantine.is_confirmed(mesh, now) && holder_of(addr, &remote).is_none() {
+            if quarantine.is_confirmed(mesh) && holder_of(addr, &remote).is_none() {
                 self.former.remove(&addr);
             }
             let Some(successor) = holder_of(addr, &local).filter(|new| self.may_be_mistaken(addr, new, &keys, now))
@@ -220,9 +214,8 @@ impl HandedQuarantines {
 }
 
 impl Quarantine {
-    fn is_confirmed(&self, mesh: &Mesh, now: Instant) -> bool {
-        let mut awaited = mesh.links().info().iter().filter(|(host, _)| !self.confirmed.contains(host));
-        awaited.all(|(_, info)| !info.can(Capability::ReuseConfirmation) && self.since + UNCONFIRMED_DELAY <= now)
+    fn is_confirmed(&self, mesh: &Mesh) -> bool {
+        mesh.links().info().keys().all(|host| self.confirmed.contains(host))
     }
 }
 

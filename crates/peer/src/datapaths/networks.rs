@@ -1,7 +1,6 @@
 //! The networks that take the fast datapath: the default one, and those that both hosts list in `--fastdp-networks`.
 //!
-//! A host publishes a network once the VXLAN for it is up, so no frame is sent to a kernel that would drop it. Releases
-//! up to 0.4.0 publish none, and get all frames of other networks sealed.
+//! A host publishes a network once the VXLAN for it is up, so no frame is sent to a kernel that would drop it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

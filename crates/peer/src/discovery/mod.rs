@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use weft_api::discovery::{Container, Listing, Report};
 use weft_desired::policy::{Labels, namespace};
-use weft_gossip::Capability;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::PeerName;
 
@@ -146,12 +145,10 @@ impl Discovery {
         });
     }
 
-    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
         let dead =
             self.feed.containers.values().filter(|one| one.local.as_ref().is_some_and(|local| local.has_dead_socket));
-        let dead = dead.map(|one| Warning::DiscoverySocket { container: one.name.trim_start_matches('/').to_owned() });
-        let old = mesh.links().info().values().filter(|info| self.reader.is_some() && !info.can(Capability::Discovery));
-        dead.chain(old.map(|info| Warning::TooOldForDiscovery { host: info.nickname.to_string() }))
+        dead.map(|one| Warning::DiscoverySocket { container: one.name.trim_start_matches('/').to_owned() })
             .take(MAX_NAMED)
             .collect()
     }
@@ -160,7 +157,7 @@ impl Discovery {
 impl Reader {
     /// Asks the hosts that are due, and drops those that are lost. Returns whether the listing may have changed.
     fn update(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
-        let hosts = capable_hosts(mesh);
+        let hosts = mesh.reachable();
         for host in &hosts {
             let source = self.sources.entry(*host).or_default();
             if source.lost_at.take().is_some() || source.asked_at.is_none_or(|at| at + REPEAT_INTERVAL <= now) {
@@ -186,7 +183,7 @@ impl Peer {
             discovery.feed.containers.clear();
             discovery.feed.begin_epoch();
             discovery.has_report = true;
-            notify(capable_hosts(&self.mesh), PAGE, &None::<Page>, &mut self.mesh, now);
+            notify(self.mesh.reachable(), PAGE, &None::<Page>, &mut self.mesh, now);
         } else if !discovery.has_report {
             return Err(Failure::bad("the router has restarted, and needs a complete report"));
         }
@@ -263,10 +260,4 @@ pub(crate) fn may_read(host: PeerName, labels: &Labels, mesh: &Mesh) -> bool {
 
 fn namespace_on<'a>(host: PeerName, labels: &'a Labels, mesh: &'a Mesh) -> &'a str {
     mesh.scopes().of(host).map_or_else(|| namespace(labels), |scope| scope.namespace_of(Some(labels)))
-}
-
-fn capable_hosts(mesh: &Mesh) -> BTreeSet<PeerName> {
-    let mut hosts = mesh.reachable();
-    hosts.retain(|host| mesh.links().info().get(host).is_some_and(|info| info.can(Capability::Discovery)));
-    hosts
 }

@@ -1,6 +1,6 @@
 //! The commands that change a record: `Detach`, and one for each of its parts.
 //!
-//! An attach is made of the commands for the parts. Programs of release 0.2.0 call them one by one.
+//! An attach is made of the commands for the parts. The API also offers them one by one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

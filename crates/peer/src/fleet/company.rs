@@ -19,7 +19,7 @@ impl Fleet {
     pub(crate) fn keep_company(&mut self, mesh: &mut Mesh, now: Now) {
         let us = mesh.name();
         let port = mesh.info().port;
-        let own = Vec::from_iter(mesh.info().interface_addresses.iter().flatten().map(|ip| SocketAddr::new(*ip, port)));
+        let own = Vec::from_iter(mesh.info().interface_addresses.iter().map(|ip| SocketAddr::new(*ip, port)));
         let direct = Vec::from_iter(mesh.links().published().filter(|(_, link)| link.established && !link.relayed));
         let is_alone = direct.is_empty();
         if !is_alone {

@@ -13,7 +13,6 @@ mod shares;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use weft_gossip::Capability;
 use weft_router::Target;
 use weft_wire::PeerName;
 
@@ -72,7 +71,6 @@ impl Fleet {
         let reachable = mesh.reachable();
         let owners = mesh.address_owners();
         self.known.retain(|name, _| permanent.contains(name) && *name != mesh.name());
-        let has_older_host = self.known.values().any(|host| host.keeps_shares == Some(false));
         for &name in permanent.iter().filter(|name| **name != mesh.name()) {
             let has_share = owners.contains(&name);
             if !has_share && !reachable.contains(&name) && !self.known.contains_key(&name) {
@@ -83,7 +81,6 @@ impl Fleet {
                 record_presence(host, name, mesh);
             } else {
                 host.down_since.get_or_insert(now.unix_seconds());
-                host.may_be_older |= has_older_host;
                 // The ring tells of a removal that this host was not there for.
                 host.is_removed |= host.had_share && !has_share && host.keeps_shares != Some(false);
             }
@@ -137,10 +134,9 @@ fn record_presence(host: &mut KnownHost, name: PeerName, mesh: &Mesh) {
     let links = mesh.links();
     host.down_since = None;
     host.is_removed = false;
-    host.may_be_older = false;
     if let Some(info) = links.info().get(&name) {
         // A node of Kubernetes follows the list of nodes instead.
-        host.keeps_shares = Some(info.can(Capability::KeptShares) && info.node.is_none());
+        host.keeps_shares = Some(info.node.is_none() && !info.is_too_old());
     }
     let direct = links.published().find(|(peer, link)| *peer == name && !link.relayed).map(|(_, link)| link.address);
     let others = links.addresses_to_dial(name).into_iter().filter(|address| Some(*address) != direct);

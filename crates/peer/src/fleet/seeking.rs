@@ -35,8 +35,11 @@ mod tests {
     #[test]
     fn few_hosts_are_sought_at_a_time_and_each_has_its_turn() {
         for count in [0, 1, 8, 9, 200] {
-            let host = |n| (PeerName::from_bytes([n; 6]), SocketAddr::from(([192, 0, 2, n], 6783)).into());
-            let away: KnownHosts = (0..count).map(host).collect();
+            let mut away = KnownHosts::new();
+            for n in 0..count {
+                let addresses = vec![SocketAddr::from(([192, 0, 2, n], 6783))];
+                away.insert(PeerName::from_bytes([n; 6]), KnownHost { addresses, ..KnownHost::default() });
+            }
             let mut sought = BTreeMap::new();
             for turn in 0..25 {
                 let chosen = choose(PeerName::from_bytes([7; 6]), away.iter(), TURN * turn);

@@ -1,6 +1,6 @@
 //! Lets the roster stand in for leases: a permanent host keeps its share until an operator ends it.
 //!
-//! 1. A host votes for no takeover of a permanent host, unless it knows that one to run an earlier release.
+//! 1. A host votes for no takeover of a permanent host, unless it knows that one to be a node of Kubernetes.
 //! 2. So a permanent host needs no acknowledgement from an elector, unless it knows the same of that one.
 //! 3. It relies on that only once it has had time to learn the others' rings, since its own may be from a backup.
 
@@ -77,12 +77,9 @@ impl Shares {
         if self.grace_until.is_none() && mesh.ipam().iter().all(Allocator::is_in_sync) {
             self.guarantors.clone_from(permanent);
         }
-        // A backup does not say which releases the others run, and neither does an invitation.
-        let is_presumed = |name: &PeerName| {
-            config.is_rule_enabled(Rule::Backups) && known.get(name).is_none_or(|host| !host.may_be_older)
-        };
-        self.guarantors
-            .retain(|name| may_rely && *name != mesh.name() && keeps_shares(name).unwrap_or_else(|| is_presumed(name)));
+        // A backup does not say which of the others keep shares, and neither does an invitation.
+        let is_presumed = config.is_rule_enabled(Rule::Backups);
+        self.guarantors.retain(|name| may_rely && *name != mesh.name() && keeps_shares(name).unwrap_or(is_presumed));
         let mut protected = permanent.clone();
         protected.retain(|name| keeps_shares(name) != Some(false) && config.is_rule_enabled(Rule::KeptShares));
         Listing {

@@ -421,8 +421,7 @@ impl LocalGateway {
 
     fn entry(&self, now: Instant) -> GatewayEntry {
         GatewayEntry {
-            // A last resort never reports that it is ready: a host of release 0.2.0 would yield to it while it yields
-            // to that host.
+            // A last resort never reports that it is ready. The other hosts recognise it by the text of its error.
             ready: self.candidacy.is_ready(now) && self.error.is_none(),
             is_active: self.candidacy.is_chosen(),
             since: self.since,

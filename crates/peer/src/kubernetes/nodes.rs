@@ -73,8 +73,7 @@ impl Nodes {
         self.node_of_peer.changes() + self.own_uid.changes()
     }
 
-    /// Saves each peer's node. This peer's own entry is `NODE/UID`: release 0.2.0 replaces that entry, but would refuse
-    /// a further section.
+    /// Saves each peer's node. This peer's own entry is `NODE/UID`.
     pub(super) fn save(&self, us: PeerName, state: &mut Sections) {
         for (peer, node) in self.node_of_peer.iter() {
             let saved = match &*self.own_uid {

@@ -173,8 +173,7 @@ impl Mesh {
 
     fn on_relay_keys(&mut self, peer: PeerName, keys: Option<RelayKeys>) {
         self.changes.forwarding += 1;
-        self.router
-            .handle_relay_keys(peer, keys.map(|RelayKeys { keys, seals_messages }| PeerKeys { keys, seals_messages }));
+        self.router.handle_relay_keys(peer, keys.map(|RelayKeys { keys }| PeerKeys { keys }));
     }
 
     /// Turns all that gossip has received into events now, so that nothing older follows them.

@@ -168,7 +168,7 @@ impl Mesh {
     fn publish_relay_keys(&mut self, now: Instant) {
         self.changes.forwarding += 1;
         if let Some(keys) = self.router.tunnels().public_keys() {
-            self.publish(Entry::RelayKeys(RelayKeys { keys, seals_messages: true }), now);
+            self.publish(Entry::RelayKeys(RelayKeys { keys }), now);
         }
     }
 

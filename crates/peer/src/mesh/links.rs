@@ -10,7 +10,7 @@ use std::time::Instant;
 use tracing::warn;
 use weft_api::Cidr;
 use weft_desired::InterfaceAddresses;
-use weft_gossip::{Capability, Link, PeerInfo};
+use weft_gossip::{Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference::{self, is_private, subnet_of};
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
@@ -155,11 +155,6 @@ impl Links {
         self.interfaces.excluded_subnets.iter().any(|subnet| subnet.contains(ip))
     }
 
-    /// Returns whether a peer reads the signals of congestion: ECN on datagrams, and the load in heartbeats.
-    pub fn reads_congestion_signals(&self, peer: PeerName) -> bool {
-        self.info.get(&peer).is_some_and(|info| info.can(Capability::CongestionSignals))
-    }
-
     pub(super) fn set_interfaces(&mut self, interfaces: InterfaceAddresses, router: &mut Router) {
         router.set_tunnel_subnets(
             interfaces.tunnel_subnets.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect(),
@@ -184,7 +179,7 @@ impl Links {
                 continue;
             }
             let Some((_, back)) = self.of(peer).find(|(to, back)| *to == us && back.established) else { continue };
-            let cost = link.cost.max(back.cost).unwrap_or(0);
+            let cost = link.cost.max(back.cost);
             if via == peer {
                 changes.push((peer, format!("frames go directly again, because the link costs only {cost} ms")));
             } else if cost > 0 {
@@ -276,13 +271,7 @@ impl Links {
             router.handle_peer_gone(peer, now);
             return;
         }
-        let reads_path_options = info.is_some_and(|info| info.interface_addresses.is_some());
-        let exchanges_keys = info.is_some_and(|info| info.can(Capability::KeyExchange));
-        router.handle_peer_info(
-            peer,
-            weft_router::PeerInfo { addresses, datagrams, interfaces: far, reads_path_options, exchanges_keys },
-            now,
-        );
+        router.handle_peer_info(peer, weft_router::PeerInfo { addresses, datagrams, interfaces: far }, now);
     }
 
     /// Returns the addresses that a peer advertises, those at which others have reached it, and those of its network
@@ -303,9 +292,8 @@ impl Links {
     /// Returns the addresses of a peer's network interfaces that this host could reach.
     fn interface_addresses(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
         let info = self.info.get(&peer).into_iter();
-        let addresses = info.flat_map(|info| {
-            info.interface_addresses.iter().flatten().map(|address| SocketAddr::new(*address, info.port))
-        });
+        let addresses =
+            info.flat_map(|info| info.interface_addresses.iter().map(|address| SocketAddr::new(*address, info.port)));
         addresses.filter(|address| {
             let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == address.is_ipv6());
             has_family && !address.ip().is_loopback() && !self.own_addresses.contains(&address.ip())

@@ -285,7 +285,7 @@ impl Mesh {
             .filter(|address| listens_at.is_none_or(|only| only == *address))
             .take(PeerInfo::MAX_INTERFACE_ADDRESSES)
             .collect();
-        self.update_info(|info| info.interface_addresses = Some(usable), now);
+        self.update_info(|info| info.interface_addresses = usable, now);
     }
 
     /// Sets the highest run number that any peer can have by now. Higher ones are rejected.

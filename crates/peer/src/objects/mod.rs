@@ -645,7 +645,7 @@ impl Objects {
 
     /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.
     pub(crate) fn add_to(&self, checksum: &mut Checksum) {
-        // Release 0.3.0 compares this checksum too, and has no outside names.
+        // Release 0.5.0 compares this checksum too, and leaves the outside names out.
         for (kind, id, stored) in self.stored().filter(|(kind, ..)| *kind != Kind::OutsideName) {
             let saved = stored.saved();
             checksum.text(kind.label());

@@ -140,29 +140,6 @@ fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
 }
 
 #[test]
-fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
-    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.2.0/gossip.txt"));
-    let all = "carrier container gateway link mac name net password peer policy ring service";
-    assert_eq!(kinds, all.split(' ').collect());
-}
-
-#[test]
-fn gossip_of_release_0_3_0_is_read_whole_and_written_the_same() {
-    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.3.0/gossip.txt"));
-    let all =
-        "container decree ephemeral gateway host ingress invitation link mac name peer policy relay ring service trust";
-    assert_eq!(kinds, all.split(' ').collect());
-}
-
-#[test]
-fn gossip_of_release_0_4_0_is_read_whole_and_written_the_same() {
-    let kinds = rewrite_gossip(include_str!("../../../../tests/released/0.4.0/gossip.txt"));
-    let all = "carrier container decree ephemeral gateway groups host ingress invitation labels link mac name net \
-               outside-name peer policy project relay reused revocation ring service trust";
-    assert_eq!(kinds, all.split(' ').collect());
-}
-
-#[test]
 fn gossip_of_release_0_5_0_is_read_whole_and_written_the_same() {
     for (recorded, all) in [
         (

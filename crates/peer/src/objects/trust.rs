@@ -107,8 +107,8 @@ pub(crate) struct Invitation {
 }
 
 impl Invitation {
-    /// The placeholder issuer of a reusable invitation with a scope. An admin of release 0.2.0 would admit hosts
-    /// without the scope; with this issuer it leaves the invitation to a host that does not exist.
+    /// The placeholder issuer of a reusable invitation with a scope. It stands for no host, and is written as release
+    /// 0.5.0 writes it.
     pub(crate) const NO_ISSUER: PeerName = PeerName::from_bytes([0; 6]);
 
     /// Returns the only admin that redeems a single-use invitation, so that it is used once even in a partition; `None`

@@ -67,7 +67,7 @@ fn silent_host(host: &Silent, survey: &SurveyWithCodes, port: u16) -> Problem {
                 tried_addresses(host.name, survey)
             ),
         ),
-        Silence::TooOld => (Code::Version, "its version does not support this query: upgrade weft there".to_owned()),
+        Silence::TooOld => (Code::Version, format!("it {}", weft_router::TOO_OLD)),
         Silence::NoAnswer => {
             let cause = full_line(survey.hosts.first()).unwrap_or_default();
             (

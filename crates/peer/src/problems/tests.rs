@@ -61,6 +61,21 @@ fn a_host_that_falls_silent_and_is_then_lost_is_one_problem() {
 }
 
 #[test]
+fn a_host_that_is_too_old_is_one_problem_with_the_upgrade_step() {
+    let mut survey = three();
+    survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::TooOld });
+    for is_warned_of in [false, true] {
+        if is_warned_of {
+            warn(&mut survey.hosts[0], &Warning::TooOld { peer: peer(9), host: "host9".to_owned() });
+        }
+        let [found] = &find_problems(&survey)[..] else { panic!("not one problem") };
+        assert_eq!(found.code, "version");
+        assert_eq!(found.hosts, ["host9"]);
+        assert!(found.problem.ends_with("upgrade it to 0.5.0 first"), "{found:?}");
+    }
+}
+
+#[test]
 fn of_two_clocks_neither_is_blamed_alone() {
     let mut survey = three();
     survey.hosts.pop();

@@ -20,24 +20,11 @@ pub struct KnownHost {
     pub targets: BTreeSet<Target>,
     /// The time at which the host was found to be unreachable, in Unix seconds.
     pub down_since: Option<u64>,
-    /// True if the host's release never lets a timer take the share of a permanent host; `None` if that is not known.
+    /// True if the host never lets a timer take the share of a permanent host, which is false for a node of Kubernetes; `None` if
+    /// that is not known.
     pub keeps_shares: Option<bool>,
-    /// True if the host was away while another one ran a release that does not keep shares, so that it may run one too.
-    pub may_be_older: bool,
     /// True if the host owned addresses.
     pub had_share: bool,
     /// True if an operator has removed the host since it was last reachable, or without a roster has forgotten it.
     pub is_removed: bool,
-}
-
-impl From<SocketAddr> for KnownHost {
-    /// Converts what release 0.3.0 saved of a neighbour.
-    fn from(address: SocketAddr) -> Self {
-        Self {
-            addresses: vec![address],
-            targets: [address.into()].into(),
-            keeps_shares: Some(false),
-            ..Self::default()
-        }
-    }
 }

@@ -20,7 +20,7 @@ pub struct PoolState {
     pub saved: PoolForm,
 }
 
-/// The two forms of a saved pool. Both are read; the router writes the first, the only one older releases know.
+/// The two forms of a saved pool. Both are read; the router writes the first, as release 0.5.0 does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum PoolForm {

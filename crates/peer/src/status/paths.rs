@@ -37,8 +37,8 @@ impl Status<'_> {
     fn link_cost(&self, peer: PeerName) -> Option<u32> {
         let links = self.mesh.links();
         let (_, ours) = links.published().find(|(to, link)| *to == peer && link.established)?;
-        let theirs = links.of(peer).find(|(to, _)| *to == self.mesh.name()).and_then(|(_, link)| link.cost);
-        Some(HOP_COST + u32::from(ours.cost.max(theirs).unwrap_or_default()))
+        let theirs = links.of(peer).find(|(to, _)| *to == self.mesh.name()).map_or(0, |(_, link)| link.cost);
+        Some(HOP_COST + u32::from(ours.cost.max(theirs)))
     }
 }
 
@@ -51,7 +51,6 @@ fn api_path(status: PathStatus, now: Now) -> api::Path {
         Rank::DropsLongDatagrams => api::Verdict::DropsLongPackets,
         Rank::Silent => api::Verdict::Silent,
         Rank::NotTried => api::Verdict::NotTried,
-        Rank::OldRelease => api::Verdict::OldRelease,
         Rank::Forbidden => api::Verdict::Forbidden,
     };
     let transport = if status.is_tcp { api::Transport::Tcp } else { api::Transport::Udp };

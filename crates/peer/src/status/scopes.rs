@@ -47,14 +47,8 @@ impl Status<'_> {
         warnings.extend(self.refused_macs().take(MAX_NAMED));
         warnings.extend(self.refused_nicknames().take(MAX_NAMED));
 
-        if mesh.scopes().are_in_use() {
-            let hosts = mesh.display_names(self.trust.hosts_without_roster(mesh).into_iter());
-            if !hosts.is_empty() && self.trust.is_admin() {
-                warnings.push(Warning::TooOldForScopes { hosts });
-            }
-            if !self.config.mesh.mac_gossip {
-                warnings.push(Warning::SourcesUnchecked);
-            }
+        if mesh.scopes().are_in_use() && !self.config.mesh.mac_gossip {
+            warnings.push(Warning::SourcesUnchecked);
         }
         warnings
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use weft_api::report::{ConnectionState, Reach};
 use weft_desired::{Part, ReconcileFault, Subject};
-use weft_gossip::{Capability, Kind};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
 use weft_wire::control::RefusalReason;
@@ -221,7 +220,7 @@ impl Status<'_> {
             self.config.dns.as_ref().and_then(|dns| projects::warning(&self.containers.endpoints, mesh, &dns.domain)),
         );
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
-        warnings.extend(self.discovery.warnings(mesh));
+        warnings.extend(self.discovery.warnings());
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
         let throttled = self.container_errors(Subject::Floods).take(MAX_NAMED);
@@ -280,13 +279,8 @@ impl Status<'_> {
                 ours: config.mtu,
             });
         }
-        let mut without_names = peers.values().filter(|info| !info.can(Capability::OutsideNames)).peekable();
-        if without_names.peek().is_some()
-            && self.objects.of_operators().iter().any(|(kind, _)| *kind == Kind::OutsideName)
-        {
-            warnings.extend(
-                without_names.take(MAX_NAMED).map(|info| Warning::TooOldForNames { host: info.nickname.to_string() }),
-            );
+        for (peer, info) in peers.iter().filter(|(_, info)| info.is_too_old()).take(MAX_NAMED) {
+            warnings.push(Warning::TooOld { peer: *peer, host: info.nickname.to_string() });
         }
         warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
         if self.trust.is_enforced() {

@@ -114,11 +114,9 @@ impl Trust {
         }
         let left_out = mesh.display_names(uncertifiable.into_iter());
         if !force && !left_out.is_empty() {
-            let error =
-                format!("these hosts are down, or their weft is too old for certificates: {}", left_out.join(", "));
-            return Err(Failure::taken(error).hint(
-                "start or upgrade them; after `weft admin init --force`, they cannot connect until you invite them",
-            ));
+            let error = format!("these hosts are down, or cannot get a certificate: {}", left_out.join(", "));
+            return Err(Failure::taken(error)
+                .hint("start them; after `weft admin init --force`, they cannot connect until you invite them"));
         }
 
         let key = SigningKey::derive(secret);

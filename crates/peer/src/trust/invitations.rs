@@ -71,9 +71,6 @@ impl Trust {
     ) -> Result<(Vec<Edit>, api::Invited), Failure> {
         let request = &hosts.invite;
         let scope = Scope::parse(&hosts.namespaces)?;
-        if hosts.ephemeral {
-            self.ensure_upgraded("admit ephemeral hosts", mesh)?;
-        }
 
         let token = Token {
             network: weft_trust::Fingerprint::of(&self.state(objects)?.network_keys),
@@ -334,6 +331,6 @@ fn welcome(certificate: Certificate, state: &TrustState, mesh: &Mesh, config: &M
         certificate,
         psks: state.psks.clone(),
         settings: mesh.network_settings(config),
-        rings: Some(rings.collect()),
+        rings: rings.collect(),
     }
 }

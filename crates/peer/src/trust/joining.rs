@@ -60,8 +60,8 @@ pub struct Joined {
     pub trust: TrustState,
     /// The network's settings, by the names of their flags.
     pub settings: BTreeMap<String, String>,
-    /// The network's address pools, each with the id of its ring if it has one. `None` from an admin of release 0.2.0.
-    pub rings: Option<BTreeMap<String, Option<RingId>>>,
+    /// The network's address pools, each with the id of its ring if it has one.
+    pub rings: BTreeMap<String, Option<RingId>>,
 }
 
 /// An admin's reply to a host that it admits, sent as signed JSON.
@@ -71,8 +71,7 @@ pub(super) struct Welcome {
     pub(super) certificate: Certificate,
     pub(super) psks: Vec<String>,
     pub(super) settings: BTreeMap<String, String>,
-    #[serde(default)]
-    pub(super) rings: Option<BTreeMap<String, Option<RingId>>>,
+    pub(super) rings: BTreeMap<String, Option<RingId>>,
 }
 
 impl Joining {
@@ -105,7 +104,6 @@ impl Joining {
         match self.applicant.handle_bytes(bytes) {
             Ok(Some(answer)) => self.read_verdict(&answer).map(Some).ok_or_else(other_network),
             Ok(None) => Ok(None),
-            // Release 0.2.0 sends this refusal too, with a different text.
             Err(refusal) if refusal.reason == RefusalReason::OtherCluster => Err(other_network()),
             Err(refusal) => Err(refusal),
         }

@@ -202,7 +202,6 @@ impl Trust {
     /// Returns the current network key. Fails if a rotation would lock any host out.
     fn ensure_rotatable(&self, state: &TrustState, objects: &Objects, mesh: &Mesh) -> Result<SigningKey, Failure> {
         let old = self.signing_key(state).ok_or_else(|| super::admin::no_network_key("a rotation"))?;
-        self.ensure_upgraded("follow a rotation", mesh)?;
 
         let without_key =
             self.with_other_keys(&state.network_keys, mesh).filter(|(_, keys)| !keys.contains(&old.public()));

@@ -365,23 +365,6 @@ impl Trust {
             .collect()
     }
 
-    /// Returns the reachable hosts that run a release without a roster.
-    pub(crate) fn hosts_without_roster(&self, mesh: &Mesh) -> Vec<PeerName> {
-        let mut hosts = mesh.reachable();
-        hosts.retain(|host| mesh.links().knows(*host) && !self.peers.contains_key(host));
-        hosts.into_iter().collect()
-    }
-
-    /// Fails if a reachable host runs a release without a roster. `purpose` says what such a host cannot do.
-    fn ensure_upgraded(&self, purpose: &str, mesh: &Mesh) -> Result<(), Failure> {
-        let hosts = mesh.display_names(self.hosts_without_roster(mesh).into_iter());
-        if hosts.is_empty() {
-            return Ok(());
-        }
-        Err(Failure::taken(format!("the weft of these hosts is too old to {purpose}: {}", hosts.join(", ")))
-            .hint("upgrade them first"))
-    }
-
     fn describe_host(&self, host: PeerName, mesh: &Mesh) -> api::Host {
         api::Host { name: host, nickname: self.roster.display_name(host, mesh) }
     }

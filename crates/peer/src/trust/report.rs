@@ -196,7 +196,6 @@ impl TrustReport<'_> {
         holds_key
             || authority.is_admin(us)
             || !self.mesh.knows_who_is_down()
-            || !self.trust.hosts_without_roster(self.mesh).is_empty()
             || hosts
                 .into_iter()
                 .filter(|host| !authority.is_revoked(*host))

@@ -25,7 +25,7 @@ impl Warning {
             | Self::NameRefused { host, .. }
             | Self::NicknameRefused { host, .. }
             | Self::AddressRefused { host, .. }
-            | Self::TooOldForNames { host } => diagnosis.host = Some(host.clone()),
+            | Self::TooOld { host, .. } => diagnosis.host = Some(host.clone()),
             Self::Gateway { caused_by, .. } | Self::Service { caused_by, .. } => diagnosis.caused_by = *caused_by,
             _ => {}
         }
@@ -72,7 +72,6 @@ impl Warning {
             Self::KeyLost { host } => (Code::KeyLost, Host.named(host)),
             Self::OutsideScope { address, .. } => (Code::OutsideScope, Address.named(address)),
             Self::HostUnlisted { host, .. } => (Code::OutsideScope, Host.named(host)),
-            Self::TooOldForScopes { .. } => (Code::ScopeNotEnforced, Router.named("version")),
             Self::SourcesUnchecked => (Code::ScopeNotEnforced, Router.named("no-mac-gossip")),
             Self::NameRefused { name, .. } => (Code::ClaimRefused, Name.named(name)),
             Self::NicknameRefused { host, .. } => (Code::ClaimRefused, Host.named(host)),
@@ -91,7 +90,8 @@ impl Warning {
             Self::ChangeLost { kind, id } => (Code::ChangeLost, object(*kind, id)),
             Self::ObjectDropped { object } => (Code::ChangeLost, Object.named(object)),
             Self::DiscoverySocket { container } => (Code::ContainerSetting, Container.named(container)),
-            Self::TooOldForNames { host } | Self::TooOldForDiscovery { host } => (Code::Version, Host.named(host)),
+            // The survey reports the host's silence under the same subject, so that both are one problem.
+            Self::TooOld { peer, .. } => (Code::Version, Host.named(peer)),
             Self::ObjectNotUnderstood { kind, id } => (Code::ObjectNotUnderstood, object(*kind, id)),
             Self::ObjectMissing { kind, id, .. } => (Code::ObjectMissing, object(*kind, id)),
             Self::PoliciesNotInForce { .. } => (Code::PoliciesNotInForce, router),

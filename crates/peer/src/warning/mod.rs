@@ -119,6 +119,8 @@ pub(crate) enum Warning {
         "{peer} ({nickname}) has MTU {theirs} and we have {ours}: large frames between us are lost; give all peers the same --mtu"
     )]
     MtuDiffers { peer: PeerName, nickname: String, theirs: u16, ours: u16 },
+    #[error("{host} {}", weft_router::TOO_OLD)]
+    TooOld { peer: PeerName, host: String },
     #[error(
         "the default range is {theirs} on {} and {ours} here, so containers there and here do not reach each other: launch all hosts with the same --ipalloc-range; if they are meant to differ, add {theirs} at the end of this host's",
         hosts.join(", ")
@@ -213,11 +215,6 @@ pub(crate) enum Warning {
     )]
     HostUnlisted { host: String, nickname: String },
     #[error(
-        "the weft of these hosts is too old to enforce scopes, so a scoped host can pass the policies of their containers: {}; upgrade them",
-        hosts.join(", ")
-    )]
-    TooOldForScopes { hosts: Vec<String> },
-    #[error(
         "with --no-mac-gossip, a scoped host can send in the name of other hosts' containers to this host's, and in their name to others: launch this host without it"
     )]
     SourcesUnchecked,
@@ -249,8 +246,6 @@ pub(crate) enum Warning {
     Host(HostWarning),
 
     // Objects
-    #[error("{host} is too old to resolve the names that `weft apply` has added: upgrade weft there")]
-    TooOldForNames { host: String },
     #[error(
         "a change of the {kind} {id} is lost: it was also changed on a host that had not received that change, and the later change wins. Apply the one that you want"
     )]
@@ -323,8 +318,6 @@ pub(crate) enum Warning {
         "the container {container} has the discovery socket of a plugin that was killed, so it learns of no change: run `docker restart {container}`"
     )]
     DiscoverySocket { container: String },
-    #[error("{host} is too old to show its containers to the discovery socket: upgrade weft there")]
-    TooOldForDiscovery { host: String },
 
     // Kubernetes
     #[error(

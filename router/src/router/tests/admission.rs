@@ -27,6 +27,33 @@ fn one_connect_makes_an_established_connection_both_ends_agree_on() {
 }
 
 #[test]
+fn a_release_before_0_5_0_is_refused_with_the_upgrade_step_whoever_dials() {
+    for (version, is_refused) in [
+        ("0.1.0", true),
+        ("0.4.0", true),
+        ("0.4.9-rc.1", true),
+        ("0.5.0", false),
+        ("0.10.0", false),
+        ("1.0.0", false),
+        ("nightly", false),
+    ] {
+        for (from, to) in [(0, "n1"), (1, "n0")] {
+            let mut net = Net::new([config(0), Config { version: version.to_owned(), ..config(1) }]);
+            net.connect(from, to);
+            net.run_secs(1);
+            assert_eq!(net.established(0, 1), !is_refused, "{version}");
+            if !is_refused {
+                continue;
+            }
+            for node in &net.nodes {
+                assert_eq!(refusals(node)[0], "n1 runs a weft older than 0.5.0: upgrade it to 0.5.0 first");
+            }
+            assert_eq!(net.failure(0).reason.and_then(|reason| reason.refusal()), Some(RefusalReason::Version));
+        }
+    }
+}
+
+#[test]
 fn simultaneous_dials_leave_one_connection_without_a_disconnect() {
     let mut net = Net::of(2);
     net.connect(0, "n1");

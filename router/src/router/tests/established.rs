@@ -40,7 +40,7 @@ fn a_link_is_published_once_it_is_established_or_a_second_old() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     while net.statuses(0)[0].state != ConnectionState::Established {
-        assert_eq!(reported(&net), []);
+        assert!(reported(&net).is_empty());
         net.run(Duration::from_millis(1));
     }
     assert_eq!(reported(&net), [true]);
@@ -53,7 +53,7 @@ fn a_link_is_published_once_it_is_established_or_a_second_old() {
     net.connect(0, "n1");
     net.run(Duration::from_millis(900));
     assert_eq!(net.nodes[0].router.connected().len(), 1);
-    assert_eq!(reported(&net), []);
+    assert!(reported(&net).is_empty());
     let before = changes(&net);
     net.run(Duration::from_millis(300));
     assert_eq!(reported(&net), [false]);
@@ -527,15 +527,10 @@ fn line_of_three() -> Net {
 }
 
 #[test]
-fn with_key_exchanges_both_ends_renew_their_keys_every_two_minutes_and_stay_connected() {
+fn both_ends_renew_their_keys_every_two_minutes_and_stay_connected() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(2);
-    for (n, other) in [(0, 1), (1, 0)] {
-        let peer = net.nodes[other].name;
-        let info = crate::PeerInfo { exchanges_keys: true, ..Default::default() };
-        net.nodes[n].router.handle_peer_info(peer, info, net.now);
-    }
     net.run_secs(640);
     for n in 0..2 {
         assert_eq!(net.count(n, |event| matches!(event, Event::InstallSend { .. })), 6);

@@ -36,6 +36,17 @@ fn a_second_hello_and_one_without_a_port_are_refused() {
 }
 
 #[test]
+fn a_dialled_router_that_reads_no_introduction_is_refused_with_the_upgrade_step() {
+    let mut pair = Pair::dialled_with("n1", Vec::new());
+    for _ in 0..3 {
+        pair.exchange();
+    }
+    let [Control::Refusal(refusal)] = &pair.received[..] else { panic!("{:?}", pair.received) };
+    assert_eq!(refusal.reason, RefusalReason::Version);
+    assert!(refusal.text.ends_with("upgrade it to 0.5.0 first"), "{refusal}");
+}
+
+#[test]
 fn a_flood_of_key_offers_renews_our_key_at_most_every_ten_seconds() {
     let mut pair = Pair::greeted();
     for n in 0..1000 {
@@ -208,7 +219,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn new(side: Side, open: impl FnOnce(&mut Router, Instant) -> ConnId) -> Self {
+    fn new(side: Side, list: Vec<u8>, open: impl FnOnce(&mut Router, Instant) -> ConnId) -> Self {
         let now = crate::clock::start();
         let mut router = Router::new(config(0), [1; 32], now);
         let theirs = config(1);
@@ -218,7 +229,7 @@ impl Pair {
             pairs: false,
             findings: Vec::new(),
             cluster: theirs.cluster,
-            ciphers: vec![],
+            ciphers: list,
             joining: Default::default(),
         };
         Self {
@@ -233,7 +244,8 @@ impl Pair {
 
     /// Creates a pair in which the router was dialled, and the handshake is done.
     fn accepted() -> Self {
-        let mut pair = Self::new(Side::Initiator, |router, now| router.handle_accepted(addr(), now).unwrap());
+        let mut pair =
+            Self::new(Side::Initiator, usual_list(), |router, now| router.handle_accepted(addr(), now).unwrap());
         for _ in 0..3 {
             pair.exchange();
         }
@@ -250,7 +262,12 @@ impl Pair {
 
     /// Creates a pair in which the router has dialled, and no bytes have been exchanged yet.
     fn dialled(to: &str) -> Self {
-        Self::new(Side::Responder, |router, now| {
+        Self::dialled_with(to, usual_list())
+    }
+
+    /// Creates a pair like [`Self::dialled`], in which the peer sends this list of ciphers and capabilities.
+    fn dialled_with(to: &str, list: Vec<u8>) -> Self {
+        Self::new(Side::Responder, list, |router, now| {
             router.connect(&[target(to)], false, now);
             assert_eq!(router.poll_event(), Some(Event::TargetsChanged));
             let Some(Event::Dial { conn, .. }) = router.poll_event() else {
@@ -292,6 +309,10 @@ impl Pair {
     fn is_connected(&self) -> bool {
         !self.router.connected().is_empty()
     }
+}
+
+fn usual_list() -> Vec<u8> {
+    crate::ciphers::emit(&config(1).ciphers)
 }
 
 fn hello() -> Hello {

@@ -3,6 +3,7 @@
 mod admission;
 mod datapaths;
 mod established;
+mod handover;
 mod lanes;
 mod misbehaving_peer;
 mod net;

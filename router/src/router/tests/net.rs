@@ -102,7 +102,7 @@ pub(super) fn config(n: u8) -> Config {
         cluster: "weft".to_owned(),
         port: 6783,
         mtu: 1376,
-        version: "0.1.0".to_owned(),
+        version: "0.5.0".to_owned(),
         pools: vec!["10.32.0.0/12".to_owned()],
         conn_limit: 0,
         discovery: true,

@@ -73,7 +73,7 @@ fn between_routers_with_tunnels_a_relay_can_neither_read_nor_repeat_a_message() 
     let mut net = members();
     let before_the_upgrade = signed(&net, SOURCE, DESTINATION);
     for n in 0..3 {
-        let keys = net.nodes[n].router.tunnels().public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
+        let keys = net.nodes[n].router.tunnels().public_keys().map(|keys| PeerKeys { keys });
         let name = net.nodes[n].name;
         for node in &mut net.nodes {
             node.router.handle_relay_keys(name, keys);

@@ -306,7 +306,7 @@ fn no_link_takes_tcp_when_a_delay_on_all_links_ends() {
 
 fn costly_links(world: &World) -> usize {
     let links = world.peers.iter().flat_map(|peer| peer.up().router().own_links().into_values());
-    links.filter(|link| link.cost > Some(0)).count()
+    links.filter(|link| link.cost > 0).count()
 }
 
 /// Measures both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.

@@ -51,7 +51,7 @@ impl World {
         let Some(best) = self.best_cost(from, to) else {
             return link.map(|link| format!("n{from} has {link:?} to n{to}, without a wire"));
         };
-        let published = link.filter(|link| link.established).and_then(|link| link.cost);
+        let published = link.filter(|link| link.established).map(|link| link.cost);
         let is_right = self.path_in_use(from, to).zip(published).is_some_and(|(path, published)| {
             let rtt = self.rtt(path);
             let least = self.cost_at(path, rtt.saturating_sub(RTT_TOLERANCE));

@@ -24,7 +24,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
 use weft_api::types as api;
-use weft_gossip::Capability;
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
@@ -58,7 +57,7 @@ struct Revocation {
     gone: BTreeSet<PeerName>,
     /// The hosts that get the new password.
     staying: BTreeSet<PeerName>,
-    /// The state of the host that created the revocation. Release 0.2.0 neither writes it nor passes it on.
+    /// The state of the host that created the revocation, if that host was up to date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     snapshot: Option<Snapshot>,
 }
@@ -130,11 +129,11 @@ impl RevocationContext<'_> {
         let left_out = self.unable_to_switch(&gone);
         if !force && !left_out.is_empty() {
             let error = format!(
-                "these hosts would be left out, too, for their weft is too old or has a --name of its own: {}",
+                "these hosts would be left out, too, because they have a --name of their own: {}",
                 self.mesh.display_names(left_out.into_iter()).join(", ")
             );
             return Err(Failure::taken(error).hint(
-                "upgrade them, or launch them without --name; with --force they are out until they are launched with the new password",
+                "launch them without --name; with --force they are out until they are launched with the new password",
             ));
         }
 
@@ -235,16 +234,9 @@ impl RevocationContext<'_> {
         publish(self.passwords, self.mesh, now);
     }
 
-    /// Returns the hosts that should stay but cannot get the new password: their release is too old, or their key does
-    /// not prove their name.
+    /// Returns the hosts that should stay but cannot get the new password, because their key does not prove their name.
     fn unable_to_switch(&self, gone: &BTreeSet<PeerName>) -> BTreeSet<PeerName> {
-        let info = self.mesh.links().info();
-        let old = self
-            .mesh
-            .reachable()
-            .into_iter()
-            .filter(|peer| info.get(peer).is_some_and(|info| !info.can(Capability::HostMessages)));
-        old.chain(self.mesh.router.unproven()).filter(|peer| !gone.contains(peer)).collect()
+        self.mesh.router.unproven().difference(gone).copied().collect()
     }
 }
 
@@ -279,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_of_release_0_2_0_is_read_whole_and_written_the_same() {
-        let recorded = include_bytes!("../../../../../tests/released/0.2.0/revocation.bin");
+    fn a_revocation_of_release_0_5_0_is_read_whole_and_written_the_same() {
+        let recorded = include_bytes!("../../../../../tests/released/0.5.0/revocation.bin");
         let text = recorded.strip_prefix(&*header(REVOCATION, 0)).unwrap();
         let revocation: Revocation = serde_json::from_slice(text).unwrap();
         let id = key_from_hex(&revocation.key).unwrap().id();

@@ -17,7 +17,6 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info};
-use weft_gossip::Capability;
 use weft_wire::PeerName;
 
 use super::RevocationContext;
@@ -33,7 +32,7 @@ use crate::warning::Warning;
 /// The progress of this host's rejoin, and the neighbours that can take part in one.
 #[derive(Debug, Default)]
 pub(crate) struct Rejoining {
-    /// The neighbours that have sent a password summary; those of release 0.2.0 never do.
+    /// The neighbours that have sent a password summary.
     pub(crate) neighbours: BTreeSet<PeerName>,
     /// True while this host waits for the network's objects.
     is_waiting: bool,
@@ -77,14 +76,11 @@ impl Rejoining {
 }
 
 impl RevocationContext<'_> {
-    /// Sends this host's password summary to a new neighbour, if its release understands it.
-    pub(crate) fn handle_new_neighbour(&mut self, peer: PeerName, version: &str) {
+    /// Sends this host's password summary to a new neighbour.
+    pub(crate) fn handle_new_neighbour(&mut self, peer: PeerName) {
         self.rejoining.forget(peer);
         self.passwords.record_peer();
-        // Only the handshake has told anything of the neighbour yet.
-        if Capability::HostMessages.is_in_release(version) {
-            self.send_summary(&[peer].into(), false);
-        }
+        self.send_summary(&[peer].into(), false);
     }
 
     fn send_summary(&mut self, to: &BTreeSet<PeerName>, wants_reply: bool) {

@@ -103,7 +103,7 @@ mod tests {
             relaunched(&revoked(away.clone(), "counter", 90), "new"),
             revoked(away.clone(), "new", 110),
             relaunched(&elsewhere, "new"),
-            // The host's last run was of an earlier release, or it is new and has met one of the above.
+            // The host's state lacks its former passwords, or it is new and has met one of the above.
             member("new"),
         ];
         let mut cases: Vec<_> = once.into_iter().map(|host| (host, network.clone())).collect();
