@@ -194,9 +194,6 @@ mod tests {
         known_hosts: KnownHosts,
     }
 
-    /// A field that release 0.5.0 writes for each known host, and does not miss.
-    const UNUSED_FIELD: &str = r#""may_be_older":false,"#;
-
     impl RecordedDirectory {
         /// Loads the directory of this peer, and asserts that nothing is lost. Most loaders return an empty value for a
         /// file that they cannot read, so each result is compared with its file.
@@ -213,10 +210,17 @@ mod tests {
             for (file, written) in [
                 ("launched.json", serde_json::to_string(&directory.launched)),
                 ("history.json", serde_json::to_string(&directory.history)),
-                ("neighbours.json", serde_json::to_string(&directory.known_hosts)),
                 ("events.json", serde_json::to_string(&journal::load(&dir))),
             ] {
-                assert_eq!(written.unwrap(), text(file).replace(UNUSED_FIELD, ""), "{file}");
+                assert_eq!(written.unwrap(), text(file), "{file}");
+            }
+            // The file has more about each host than is still needed.
+            let recorded: serde_json::Value = serde_json::from_str(&text("neighbours.json")).unwrap();
+            assert_eq!(directory.known_hosts.len(), recorded.as_object().unwrap().len());
+            for (name, host) in &directory.known_hosts {
+                for (field, value) in serde_json::to_value(host).unwrap().as_object().unwrap() {
+                    assert_eq!(recorded[name.to_string()][field], *value, "{field}");
+                }
             }
             assert!(directory.state.policies.contains_key("default/only-web"));
             assert!(directory.state.services.contains_key("store"));
