@@ -74,14 +74,6 @@ impl NetworkKey {
         if text == DEFAULT || text.contains(':') { text.parse() } else { Self::named(text) }
     }
 
-    /// Parses user input, as [`Self::from_user_input`] does. Programs written for 0.1 and 0.2 use this name.
-    ///
-    /// # Errors
-    /// The text is neither a key nor a valid name.
-    pub fn typed(text: &str) -> Result<Self, NetworkKeyError> {
-        Self::from_user_input(text)
-    }
-
     /// Returns the key of the network that is identified by this subnet.
     ///
     /// # Errors
