@@ -20,7 +20,7 @@ const EQUIVALENTS: [(&[&str], &str); 6] = [
     (&["add"], "`weft host connect HOST`"),
     (&["log", "logs"], "`journalctl -u weft`, or /var/lib/weft/weft.log"),
 ];
-const DESTRUCTIVE: [&str; 7] = ["reset", "revoke", "rmpeer", "rmrange", "stop", "down", "forget"];
+const DESTRUCTIVE: [&str; 5] = ["reset", "rmpeer", "stop", "down", "forget"];
 
 /// Returns an error that names the equivalent of an unknown command, where clap's suggestion would mislead. Within a
 /// group such as `weft policy`, it lists the group's commands.

@@ -350,7 +350,7 @@ mod tests {
             "setup",
             "config",
             "docker-bridge-ip",
-            "peers",
+            "status peers",
         ] {
             let words: Vec<&str> = script.split(' ').collect();
             assert!(parse_arguments(&words).is_ok(), "{script}: {:?}", parse_arguments(&words));

@@ -1,4 +1,4 @@
-//! The work behind `weft state`: the state as readable text, and a checked edit while the router is stopped.
+//! The work behind `weft debug state`: the state as readable text, and a checked edit while the router is stopped.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

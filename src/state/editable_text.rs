@@ -1,4 +1,4 @@
-//! Converts between the state and the text that `weft state` shows and edits.
+//! Converts between the state and the text that `weft debug state` shows and edits.
 //!
 //! Invariant: an unchanged text parses back to the original state, whatever was left out.
 

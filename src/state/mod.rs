@@ -9,7 +9,7 @@
 //!   state.json ──store──▶ State ──editable_text──▶ text ──editor──▶ text ──editable_text, check──▶ State
 //! ```
 //!
-//! The second half is `weft state`, in [`edit`].
+//! The second half is `weft debug state`, in [`edit`].
 
 mod check;
 pub mod edit;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""watch.py [PAIRS] - what `weft watch` on both hosts costs one TCP stream between them.
+"""watch.py [PAIRS] - what `weft debug watch` on both hosts costs one TCP stream between them.
 
 A few per cent drown in the difference between two runs. So one stream runs throughout, and is measured in pairs of half
 seconds with and without, in alternating order. As root, alone on the machine; $WEFT is the program (target/release/weft).
@@ -17,7 +17,7 @@ from typing import Any
 
 WEFT = os.environ.get("WEFT", os.path.join(os.path.dirname(__file__), "../../target/release/weft"))
 MEASURE_SECONDS = 0.5
-# Longer than `weft watch` takes to start or to end on a busy machine.
+# Longer than `weft debug watch` takes to start or to end on a busy machine.
 SETTLE_SECONDS = 0.5
 
 
@@ -42,11 +42,11 @@ def rate(counter: subprocess.Popen[bytes]) -> float:
 
 def watched_rate(counter: subprocess.Popen[bytes]) -> float:
     quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL, "start_new_session": True}
-    watchers = [start(host, "weft", "watch", **quiet) for host in ("host1", "host2")]
+    watchers = [start(host, "weft", "debug", "watch", **quiet) for host in ("host1", "host2")]
     measured = rate(counter)
     for watcher in watchers:
         if watcher.poll() is not None:
-            sys.exit("watch.py: weft watch has ended by itself")
+            sys.exit("watch.py: weft debug watch has ended by itself")
         os.killpg(watcher.pid, signal.SIGTERM)
         watcher.wait()
     return measured
@@ -75,7 +75,7 @@ def main() -> None:
         subprocess.run([WEFT, "lab", "down"], capture_output=True)
     mean, margin = statistics.mean(logs), 1.96 * statistics.stdev(logs) / math.sqrt(pairs)
     low, ratio, high = (math.exp(mean + side * margin) for side in (-1, 0, 1))
-    print(f"with weft watch, of without: {ratio:.3f} (95 % interval {low:.3f} to {high:.3f}, {pairs} pairs)")
+    print(f"with weft debug watch, of without: {ratio:.3f} (95 % interval {low:.3f} to {high:.3f}, {pairs} pairs)")
 
 
 main()

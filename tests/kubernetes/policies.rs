@@ -80,7 +80,7 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
 /// empty.
 fn trust(cluster: &Cluster, subnet: &str) {
     for node in &cluster.nodes {
-        cluster.weft(node, format!("set trusted-subnets {subnet}").trim());
+        cluster.weft(node, format!("settings set trusted-subnets {subnet}").trim());
     }
     for node in &cluster.nodes {
         eventually("frames take the expected datapath", PROPAGATION_TIMEOUT, || {

@@ -12,13 +12,13 @@ use weft_linux::system::files;
 use super::ClientCommand;
 use super::admin::AdminCommand;
 use super::dns::DnsCommand;
-use super::earlier::EarlierCommand;
 use super::gateway::GatewayCommand;
 use super::host::HostCommand;
 use super::network::NetworkCommand;
 use super::policy::PolicyCommand;
 use super::service::ServiceCommand;
 use super::setup::SetupCommand;
+use super::weave::commands::WeaveCommand;
 use crate::caller::{Caller, CommandResult};
 
 /// What a command may change.
@@ -78,20 +78,19 @@ impl Subject {
             C::Uninstall(_) => Self::Own,
             C::Migrate(args) if !args.dry_run => Self::Own,
             C::Setup(args) => Self::of_setup(args.what.as_ref()?)?,
-            C::Earlier(command) => return Self::of_earlier(command),
+            C::Weave(command) => return Self::of_weave(command),
             _ => return None,
         })
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands only read")]
-    fn of_earlier(command: &EarlierCommand) -> Option<Self> {
-        use EarlierCommand as E;
+    fn of_weave(command: &WeaveCommand) -> Option<Self> {
+        use WeaveCommand as W;
         Some(match command {
-            E::Forget(_) | E::Rmpeer(_) | E::Revoke(_) | E::Prime | E::Rmrange(_) => Self::Hosts,
-            E::Expose(_) | E::Hide(_) | E::DnsAdd(_) | E::DnsRemove(_) => Self::Containers,
-            E::Set(_) => Self::Router,
-            E::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone()))?,
-            E::AttachBridge(_) | E::LogLevel(_) => Self::Own,
+            W::Forget(_) | W::Rmpeer(_) | W::Prime => Self::Hosts,
+            W::Expose(_) | W::Hide(_) | W::DnsAdd(_) | W::DnsRemove(_) => Self::Containers,
+            W::SetupCni(args) => Self::of_setup(&SetupCommand::Cni(args.clone()))?,
+            W::AttachBridge(_) => Self::Own,
             _ => return None,
         })
     }

@@ -8,17 +8,12 @@ use serde::Serialize;
 use weft_api::codes::SurveyWithCodes;
 use weft_api::monitoring::Problem;
 use weft_api::report::ConnectionState;
-use weft_api::survey::Silence;
-use weft_peer::{find_problems, id_of_silence, settling_time};
+use weft_peer::{find_problems, settling_time};
 use weft_settings::parse::{duration, peer_name};
 
 use crate::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
 use crate::output::{Paint, count, joined, lines};
 use crate::status::terminal::since;
-
-/// The words that end the advice to remove a host with the released spelling, which scripts take from the output. A
-/// terminal does not show them.
-const FOR_SCRIPTS: &str = "; for scripts: weft rmpeer";
 
 /// Check all hosts and their connections for problems
 ///
@@ -90,7 +85,7 @@ fn has_settled(problem: &Problem, watched_for: Duration) -> bool {
 }
 
 /// Prints this host's warnings.
-pub(super) async fn local(caller: &mut Caller) -> CommandResult {
+async fn local(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status_with_codes().await?;
     let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| !diagnosis.exact().is_note());
     let warnings: Vec<String> = warnings.map(|(text, _)| text.to_owned()).collect();
@@ -135,19 +130,7 @@ impl CheckResult {
             let peers = established.filter_map(|connection| connection.peer).filter(|peer| answered.contains(peer));
             links.extend(peers.map(|peer| (peer.min(host.name), peer.max(host.name))));
         }
-        // A router before release 0.4.0 leaves the verdict to its caller.
-        let mut findings = survey.problems.take().unwrap_or_else(|| find_problems(&survey));
-        // A host of the roster has its own remedy, which does more than `weft rmpeer`.
-        for silent in survey
-            .silent
-            .iter()
-            .filter(|host| host.why == Silence::Unreachable && !survey.remedies.contains_key(&host.name))
-        {
-            let id = id_of_silence(silent.name);
-            if let Some(found) = findings.iter_mut().find(|found| found.id == id) {
-                found.problem += &format!("{FOR_SCRIPTS} {}", found.hosts.concat());
-            }
-        }
+        let findings = survey.problems.take().unwrap_or_else(|| find_problems(&survey));
         Self { hosts: survey.hosts.len(), links: links.len(), versions, findings, notes: survey.notes }
     }
 
@@ -175,7 +158,7 @@ impl CheckResult {
         for found in &self.findings {
             let hosts = paint.bad(&found.hosts.join(", "));
             text += &if is_terminal {
-                format!("{hosts}{}: {}\n", since(found), found.problem.split(FOR_SCRIPTS).next().unwrap_or_default())
+                format!("{hosts}{}: {}\n", since(found), found.problem)
             } else {
                 format!("{hosts}: {}\n", found.problem)
             };
@@ -209,13 +192,6 @@ mod tests {
     fn survey() -> SurveyWithCodes {
         let silent = [8, 9].map(|n| Silent { name: peer(n), nickname: format!("host{n}"), why: Silence::Unreachable });
         Survey { hosts: Vec::new(), silent: silent.into() }.into()
-    }
-
-    #[test]
-    fn only_scripts_get_the_released_spelling_of_the_advice() {
-        let outcome = CheckResult::new(survey());
-        assert!(outcome.text(Paint::Plain, false).contains("remove host9; for scripts: weft rmpeer host9\n"));
-        assert!(outcome.text(Paint::Plain, true).contains("remove host9\n"));
     }
 
     #[test]

@@ -154,7 +154,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     })
 }
 
-pub(super) async fn list(caller: &mut Caller) -> CommandResult {
+async fn list(caller: &mut Caller) -> CommandResult {
     let gateways = caller.client.gateways().await?.gateways;
     caller.list(&gateways, &table(&gateways))
 }

@@ -150,7 +150,7 @@ struct Record {
     down_since: Option<u64>,
 }
 
-pub(super) async fn list(caller: &mut Caller) -> CommandResult {
+async fn list(caller: &mut Caller) -> CommandResult {
     let hosts = with_roster(&caller.client, &caller.client.status().await?).await?;
     caller.list(&hosts, &table(&hosts))
 }

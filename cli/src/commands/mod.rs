@@ -2,7 +2,7 @@
 //!
 //! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in
 //! `program::help`. `change` says what it may change. The doc comments of arguments are the help text, so they are written for operators: a machine
-//! is a host, and the router is the process on it. `earlier` has the spellings that have left the help.
+//! is a host, and the router is the process on it. `weave::commands` has Weave Net's spellings.
 #![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
 mod admin;
@@ -13,7 +13,6 @@ mod change;
 mod check;
 mod compose;
 mod dns;
-pub(crate) mod earlier;
 mod env;
 mod events;
 mod gateway;
@@ -121,7 +120,7 @@ pub enum ClientCommand {
     #[command(hide = true)]
     Compose(compose::ComposeArgs),
     #[command(flatten)]
-    Earlier(earlier::EarlierCommand),
+    Weave(weave::commands::WeaveCommand),
 }
 
 /// The commands of `weft debug` that call a running router.
@@ -144,7 +143,7 @@ impl ClientCommand {
             Self::Connect(args) => host::connect(caller, args).await,
             Self::Invite(args) => invite::run(caller, args).await,
             Self::Setup(args) => setup::run(caller, args).await,
-            Self::Status(args) => status::run(caller, &args).await,
+            Self::Status(args) => status::show(caller, args.part).await,
             Self::Stop(_) => stop::run(caller).await,
             Self::Reset(args) => reset::run(caller, &args).await,
             Self::Ps(args) => ps::run(caller, &args).await,
@@ -171,7 +170,7 @@ impl ClientCommand {
             Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Version(args) => version::run(caller, &args).await,
             Self::Compose(args) => compose::run(caller, &args).await,
-            Self::Earlier(command) => earlier::run(caller, command).await,
+            Self::Weave(command) => weave::commands::run(caller, command).await,
         }
     }
 }

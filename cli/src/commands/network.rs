@@ -111,7 +111,7 @@ pub(super) async fn wait(caller: &Caller) -> CommandResult {
     Ok(caller.client.prime().await?)
 }
 
-pub(super) async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> CommandResult {
+async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> CommandResult {
     for range in args.ranges {
         caller.client.remove_pool(range).await?;
     }

@@ -1,5 +1,5 @@
-//! `weft trace` with one argument, or `weft ping`: shows the path to a container, service or host, whether it answers,
-//! and if not, which step fails.
+//! `weft trace` with one argument: shows the path to a container, service or host, whether it answers, and if not,
+//! which step fails.
 //!
 //! ```text
 //!   name ─▶ address ─▶ host ─▶ path ─▶ container
@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use clap::Args;
 use serde::Serialize;
 use thiserror::Error;
 use weft_api::Client;
@@ -22,28 +21,12 @@ use weft_wire::frame::ETHERNET_HEADER;
 use weft_wire::{NetworkKey, PeerName};
 
 use super::{host, network};
-use crate::caller::{Caller, CommandResult};
 use crate::lookup::{Names, Resolved};
-use crate::output::{lines, micros, ms};
+use crate::output::{micros, ms};
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";
 /// The time that a container has to answer one probe.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Arguments of `ping`.
-#[derive(Debug, Clone, Args)]
-pub struct PingArgs {
-    /// Name or address of a container or service, or name of a host
-    #[arg(value_name = "NAME")]
-    pub(super) target: String,
-}
-
-/// Runs the released command `ping`, whose output into a pipe keeps its released format.
-pub(super) async fn run(caller: &mut Caller, target: &str) -> CommandResult {
-    let pongs = ping(&caller.client, target).await?;
-    let line = if caller.output.is_terminal() { Pong::line } else { Pong::line_for_scripts };
-    caller.show(&pongs, |pongs| lines(pongs.iter().map(line)))
-}
 
 /// The result of a successful ping of one container or host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -65,10 +48,10 @@ pub(super) struct Pong {
 /// The path to a host, in words.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Path {
-    /// The description for a terminal.
+    /// The description in the text of `weft trace`.
     #[serde(skip)]
     pub text: String,
-    /// The description for pipes and JSON, in the released wording that scripts parse.
+    /// The description in JSON, whose wording scripts parse.
     way: String,
 }
 
@@ -82,16 +65,6 @@ impl Pong {
             }
             None => format!("{host}: {path}"),
         }
-    }
-
-    fn line_for_scripts(&self) -> String {
-        let Self { host, mtu, path: Path { way, .. }, .. } = self;
-        let (Some(address), Some(answer), Some(full)) = (self.address, self.answer_us, self.full_frame_us) else {
-            return format!("{host}: {way}");
-        };
-        let answer = ms(answer);
-        let full = ms(full);
-        format!("{address} on {host}: answers in {answer}, a frame of {mtu} bytes in {full}; {way}")
     }
 }
 

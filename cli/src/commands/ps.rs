@@ -190,7 +190,7 @@ async fn list_this_host(caller: &mut Caller, targets: &[ListTarget]) -> CommandR
 }
 
 impl LocalInterface<'_> {
-    /// Formats the container's id, MAC and addresses, as earlier releases did.
+    /// Formats the container's id, MAC and addresses, as `weave ps` does.
     fn line_for_scripts(&self) -> String {
         let addresses = self.addresses.iter().map(|cidr| format!(" {cidr}"));
         format!("{} {}{}", self.container, self.mac, joined(addresses, ""))

@@ -158,7 +158,7 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Co
     Ok(())
 }
 
-pub(super) async fn list(caller: &mut Caller) -> CommandResult {
+async fn list(caller: &mut Caller) -> CommandResult {
     let services = caller.client.services_with_options().await?.services;
     caller.list(&services, &table(&services))
 }

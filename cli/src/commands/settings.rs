@@ -1,10 +1,9 @@
 //! `weft settings`: the settings of the running router.
 
 use clap::{Args, Subcommand};
-use weft_api::types::{ChangeSetting, LogLevel, Setting};
+use weft_api::types::{ChangeSetting, Setting};
 
 use crate::caller::{Caller, CommandResult};
-use crate::flags;
 use crate::table::Table;
 
 /// List and change the router's settings
@@ -39,21 +38,13 @@ enum SettingsCommand {
 
 /// Arguments of `settings set`.
 #[derive(Debug, Clone, Args)]
-pub struct SetArgs {
+struct SetArgs {
     /// advertise-address, conn-limit, fastdp-networks, log-level, peers or trusted-subnets
     #[arg(value_name = "SETTING")]
     name: String,
     /// New value, written as for `weft launch`
     #[arg(value_name = "VALUE")]
     values: Vec<String>,
-}
-
-/// Arguments of `log-level`.
-#[derive(Debug, Clone, Args)]
-pub struct LogLevelArgs {
-    /// Log lines of this level and above
-    #[arg(value_name = "LEVEL", value_parser = flags::log_level())]
-    level: LogLevel,
 }
 
 impl SettingsArgs {
@@ -76,14 +67,10 @@ pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> CommandResul
     }
 }
 
-pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> CommandResult {
+async fn set(caller: &mut Caller, args: &SetArgs) -> CommandResult {
     let name = args.name.replace('_', "-");
     let request = ChangeSetting { value: args.values.join(",") };
     Ok(caller.client.change_setting(&name, &request).await?)
-}
-
-pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> CommandResult {
-    Ok(caller.client.set_log_level(args.level).await?)
 }
 
 /// Returns a table of the settings: explicit ones first, then defaults.

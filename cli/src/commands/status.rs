@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 
-use super::{check, gateway, host, policy, service};
+use super::host;
 use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::weave;
 use crate::status;
@@ -15,10 +15,7 @@ use crate::status;
 Example:
   weft status   as this host sees it; `weft check` asks all hosts")]
 pub struct StatusArgs {
-    /// The same as `weft check --local`
-    #[arg(long, conflicts_with = "part", hide = true)]
-    pub check: bool,
-    /// One part, in the format of earlier releases
+    /// One part, in Weave Net's format
     #[arg(value_name = "PART", hide = true)]
     pub part: Option<StatusPart>,
 }
@@ -32,15 +29,6 @@ pub enum StatusPart {
     Macs,
     Dns,
     Ipam,
-    Networks,
-    Hosts,
-    Services,
-    Policies,
-    Gateways,
-}
-
-pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> CommandResult {
-    if args.check { check::local(caller).await } else { show(caller, args.part).await }
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> CommandResult {
@@ -73,11 +61,6 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Comma
             let ipam = first.ok_or_else(|| disabled_error("address allocation", "--ipalloc-range \"\""))?;
             output.show(ipam, |_, paint| status::pools(&report, paint))
         }
-        Some(StatusPart::Networks) => output.show(&report.networks, |networks, _| status::networks(networks)),
-        Some(StatusPart::Hosts) => return host::list(caller).await,
-        Some(StatusPart::Services) => return service::list(caller).await,
-        Some(StatusPart::Policies) => return policy::list(caller).await,
-        Some(StatusPart::Gateways) => return gateway::list(caller).await,
     };
     Ok(shown?)
 }

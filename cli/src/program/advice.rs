@@ -57,8 +57,8 @@ fn commands_are_found_wherever_a_shell_would_run_them() {
     assert_eq!(commands_in_page(page), ["weft ps", "weft invite", "weft status", "weft check", "weft env"]);
 }
 
-/// The files that define or list the spellings that have left the help.
-const EXPLAIN_SPELLINGS: [&str; 2] = ["commands/earlier.rs", "docs/reference/weave.md"];
+/// The files that define or list Weave Net's spellings, which the help hides.
+const EXPLAIN_SPELLINGS: [&str; 2] = ["weave/commands.rs", "docs/reference/weave.md"];
 
 /// Returns whether a command line names a command that the help does not list.
 fn is_hidden(definition: &clap::Command, command: &str) -> bool {

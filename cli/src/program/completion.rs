@@ -43,7 +43,7 @@ mod tests {
         for shell in Shell::value_variants() {
             let text = String::from_utf8(script(*shell, &Weft::command())).unwrap();
             assert!(text.contains("remove-range"), "{shell}");
-            assert!(!text.contains("rmrange"), "{shell}");
+            assert!(!text.contains("rmpeer"), "{shell}");
         }
         let dir = tempfile::TempDir::new().unwrap();
         let to = dir.path().join("man1");

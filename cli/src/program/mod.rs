@@ -57,9 +57,6 @@ enum Command {
     Debug(Debug),
     #[command(hide = true)]
     Plugin(plugin::PluginArgs),
-    /// The same as `weft debug state`
-    #[command(hide = true)]
-    State(StateArgs),
     /// Generate shell completions
     #[command(after_help = "Example:\n  source <(weft completion bash)")]
     Completion {
@@ -123,7 +120,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         Command::Probe => restart::probe(&global),
         Command::Plugin(args) => plugin::run(&global, args),
         Command::Proxy(args) => proxy::run(&global, &args, flags),
-        Command::State(args) | Command::Debug(Debug::State(args)) => state::run(&global, &args),
+        Command::Debug(Debug::State(args)) => state::run(&global, &args),
         Command::Completion { shell } => completion::complete(shell, &Weft::command()).map_err(Into::into),
         Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
     };

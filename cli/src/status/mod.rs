@@ -12,10 +12,10 @@ use std::fmt::{Display, Write};
 use weft_api::ContainerId;
 use weft_api::endpoint::Owner;
 use weft_api::report::{
-    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Peer, Reach, Reclaim, Report, Router,
+    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Peer, Reach, Reclaim, Report, Router,
 };
 use weft_engines::Target;
-use weft_wire::{NetworkKey, PeerName};
+use weft_wire::PeerName;
 
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
@@ -119,22 +119,6 @@ pub fn names(dns: &Dns) -> String {
         let address = entry.address.to_string();
         let container = weft_settings::weave::displayed_id(entry.container.short());
         format!("{name:<12} {address:<15} {container:<12} {}", entry.origin)
-    }))
-}
-
-/// Formats the networks, one per line: key, number on the wire, bridge on this host, and numbers of users and peers.
-pub fn networks(networks: &[Network]) -> String {
-    lines(networks.iter().map(|network| {
-        let key = network.key.to_string();
-        let bridge = network.bridge.as_deref().unwrap_or("-");
-        let number = network.number;
-        let members = match network.key {
-            NetworkKey::Default => "all peers".to_owned(),
-            NetworkKey::Name(_) | NetworkKey::Subnet(..) | NetworkKey::Swarm(_) => {
-                format!("{} users here, {} peers", network.users.len(), network.peers.len())
-            }
-        };
-        format!("{key:<28} {number:>8} {bridge:<15} {members}")
     }))
 }
 

@@ -178,8 +178,8 @@ fn assert_bridges_go_with_their_last_container(lab: &Lab, red: &Addresses) {
     assert_eq!(bridges("host1"), 4, "{}", links("host1"));
     lab.ok("host1", &["weft", "detach", &format!("{}/16", red["c2"]), "netns:c2"]);
     assert_eq!(bridges("host1"), 2, "{}", links("host1"));
-    let shown = lab.ok("host1", &["weft", "status", "networks"]);
-    assert!(shown.contains("name:red"), "others have it still: {shown}");
+    let shown = lab.ok("host1", &["weft", "network", "list"]);
+    assert!(shown.lines().any(|line| line.starts_with("red ")), "others have it still: {shown}");
     lab.ok("host1", &["weft", "reset"]);
     assert_eq!(bridges("host1"), 0, "{}", links("host1"));
 }

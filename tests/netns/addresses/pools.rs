@@ -108,7 +108,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     let lab = Lab::bare("mistyped", 2, 1);
     lab.launch(2, &[]);
     lab.ok("host2", &["ip", "route", "add", "10.66.1.0/24", "dev", "eth0"]);
-    let remove = ["weft", "rmrange", "10.66.0.0/16"];
+    let remove = ["weft", "network", "remove-range", "10.66.0.0/16"];
     let unknown = lab.exec("host2", &remove);
     assert!(unknown.stderr.contains("weft network ranges"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);

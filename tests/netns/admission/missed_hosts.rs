@@ -49,10 +49,10 @@ fn a_network_wide_change_names_a_host_that_is_down() {
     wait_for_list("3 of 4 hosts; host4 is down");
     assert_warns(&lab, &format!("weft password remove {old}"), "host4 is down");
 
-    let on_terminal = "echo n | script -qec 'weft revoke host3' /dev/null";
+    let on_terminal = "echo n | script -qec 'weft host revoke host3' /dev/null";
     let declined = lab.exec("host1", &["sh", "-c", on_terminal]);
     assert!(declined.stdout.contains("nothing was changed"), "{declined:?}");
-    assert_warns(&lab, "weft revoke host3", "weft: host4 is down: ");
+    assert_warns(&lab, "weft host revoke host3", "weft: host4 is down: ");
 }
 
 #[test]

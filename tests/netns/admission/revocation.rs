@@ -80,7 +80,7 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
         lab.ok(host, &["weft", "stop"]);
     }
     let first = lab.report("host1").router.name.to_string();
-    let new = lab.ok("host1", &["weft", "revoke", "host3"]);
+    let new = lab.ok("host1", &["weft", "host", "revoke", "host3"]);
     let new = new.trim();
     for host in stopped_hosts {
         launch(&lab, host, OLD_PASSWORD);
@@ -100,12 +100,12 @@ fn hosts_that_missed_a_revocation_keep_their_own_changes_and_drop_those_of_the_r
         });
     }
 
-    for command in ["password add", "revoke host5"] {
+    for command in ["password add", "host revoke host5"] {
         let hand_over = format!("echo $0 | weft {command} --password-file /dev/stdin");
         let stderr = lab.exec("host4", &["sh", "-c", &hand_over, new]).failure(1);
         assert!(stderr.contains("revocation") && stderr.contains("launch"), "{stderr}");
     }
-    lab.ok("host3", &["weft", "revoke", "host5"]);
+    lab.ok("host3", &["weft", "host", "revoke", "host5"]);
 
     // host4 and host5 connect to each other before they reach the rest of the network.
     let new = format!("WEFT_PASSWORD={new}");
@@ -153,7 +153,7 @@ fn a_host_that_learns_late_of_a_revocation_spreads_no_change_of_the_revoked_host
     let drop_control = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
                 add rule inet late in ip saddr 198.18.0.1 meta l4proto tcp drop";
     lab.ok("host2", &["nft", drop_control]);
-    let revoke = ["timeout", "-s", "KILL", "2", "weft", "revoke", "host3"];
+    let revoke = ["timeout", "-s", "KILL", "2", "weft", "host", "revoke", "host3"];
     assert_eq!(lab.exec("host1", &revoke).stdout.trim().len(), 26);
     tamper(&lab);
     wait_for_policies(&lab, "host2", &["foreign"]);
@@ -199,11 +199,11 @@ mod timed {
         lab.wait_for_ping("c4", "c2", PROPAGATION_TIMEOUT);
         let pings = start_pings(&lab);
 
-        let nobody = lab.exec("host1", &["weft", "revoke", "host9"]);
+        let nobody = lab.exec("host1", &["weft", "host", "revoke", "host9"]);
         assert!(nobody.failure(4).contains("no peer is called"));
-        let mistyped = lab.exec("host1", &["weft", "revoke", "02:00:00:00:00:99"]);
+        let mistyped = lab.exec("host1", &["weft", "host", "revoke", "02:00:00:00:00:99"]);
         assert!(mistyped.failure(4).contains("nobody was revoked"));
-        let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "revoke", "host4"]);
+        let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "host", "revoke", "host4"]);
         assert_eq!(code, Some(0), "{stderr}");
         let new = stdout.trim().to_owned();
         assert_eq!(new.len(), 26, "{stdout}");

@@ -105,7 +105,7 @@ fn a_malicious_members_objects_block_neither_later_changes_nor_its_revocation() 
     });
     let refused = lab.exec("host1", &["weft", "password", "add"]);
     assert!(refused.failure(1).contains("32 passwords already"));
-    lab.ok("host1", &["weft", "revoke", "host2"]);
+    lab.ok("host1", &["weft", "host", "revoke", "host2"]);
     drop(member);
     for old_password in [password, "spoilt"] {
         let entered = lab.task("host3", &["member", "enters", "host1", old_password]);

@@ -1,4 +1,4 @@
-//! Settings from the configuration file, at the start and when the file is read again, and by `weft set`.
+//! Settings from the configuration file, at the start and when the file is read again, and by `weft settings set`.
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, connections};
 use support::{Outcome, ensure, eventually};
@@ -13,7 +13,7 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     let trusted = "--trusted-subnets=198.18.0.0/24";
     lab.ok("host1", &["weft", "launch", trusted, "host2"]);
     lab.ok("host2", &["weft", "launch"]);
-    let set = |words: &[&str]| lab.exec("host2", &[&["weft", "set"], words].concat());
+    let set = |words: &[&str]| lab.exec("host2", &[&["weft", "settings", "set"], words].concat());
     let wait_for_datapath = |is_fast: bool| {
         eventually("the frames take the other datapath", PROPAGATION_TIMEOUT, || {
             let report = lab.report("host2");

@@ -38,8 +38,8 @@ fn a_network_travels_in_clear_only_while_both_hosts_list_it() {
     lab.sh("host2", "weft settings set fastdp-networks blue");
     wait_for_fast_networks(&lab, "host1", "default, blue");
     wait_for_capture(&lab, 2, &["blue"]);
-    assert!(lab.sh("host1", "weft ping blue2").contains("fastdp"));
-    assert!(lab.sh("host1", "weft ping red2").contains("encrypted"));
+    assert!(lab.sh("host1", "weft trace blue2").contains("fastdp"));
+    assert!(lab.sh("host1", "weft trace red2").contains("encrypted"));
 
     lab.sh("host2", "weft restart --fastdp-networks red");
     wait_for_capture(&lab, 2, &["red"]);

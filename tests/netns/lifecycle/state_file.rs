@@ -11,14 +11,14 @@ fn the_state_file_can_be_shown_and_edited_and_invalid_edits_are_refused() {
     let lab = Lab::up("state", 2, 1, &[]);
     let edit = |editor: &str, answers: &str| {
         let editor = format!("EDITOR={editor}");
-        let script = format!("printf '{answers}' | env \"$1\" weft state edit");
+        let script = format!("printf '{answers}' | env \"$1\" weft debug state edit");
         lab.exec("host1", &["sh", "-c", &script, "sh", &editor])
     };
     let file = || lab.ok("host1", &["cat", STATE]);
     let address = lab.ok("host1", &["weft", "dns-lookup", "c1"]);
     let address = address.trim();
 
-    let shown = lab.ok("host1", &["weft", "state", "show"]);
+    let shown = lab.ok("host1", &["weft", "debug", "state", "show"]);
     assert!(shown.contains(&format!("{{ \"addr\": \"{address}\", ")), "{shown}");
     assert!(shown.contains("(host2)\", \"stamp\": "), "{shown}");
     assert!(shown.contains("\"secret\": \"(hidden)\""), "{shown}");
@@ -69,7 +69,7 @@ fn a_damaged_state_file_is_repaired_with_the_command_that_the_error_names() {
     lab.ok("host1", &["sed", "-i", "s/\"targets\"/targets/", STATE]);
     let stderr = lab.exec("host1", &["weft", "launch"]).failure(1);
     assert!(stderr.contains("`weft debug state edit`"), "{stderr}");
-    let edit = ["env", "EDITOR=sed -i s/targets/\\\"targets\\\"/", "weft", "state", "edit"];
+    let edit = ["env", "EDITOR=sed -i s/targets/\\\"targets\\\"/", "weft", "debug", "state", "edit"];
     lab.ok("host1", &edit);
     lab.ok("host1", &["weft", "launch"]);
     assert!(lab.ok("host1", &["weft", "ps"]).contains("netns/c1"));

@@ -138,7 +138,7 @@ fn check_reports_each_fault_of_one_host_with_its_remedy() {
     lab.wait_for_ping("c1", "c4", DETECTION_TIMEOUT);
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "off"]);
     eventually("the silent container is reported", DETECTION_TIMEOUT, || {
-        let ping = lab.exec("host1", &["weft", "ping", "c4"]).failure(1);
+        let ping = lab.exec("host1", &["weft", "trace", "c4"]).failure(1);
         ensure(ping.contains("does not answer, even on its own host host4"), ping)
     });
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "on"]);
@@ -159,14 +159,14 @@ nft add rule inet other in iifname lo accept";
         let peers = lab.ok("host1", &["weft", "status", "peers"]);
         ensure(!peers.contains("(host2)"), peers)
     });
-    checked.wait_for_report("host1", &["weft rmpeer host2\n"]);
-    let ping = lab.exec("host1", &["weft", "ping", "host2"]).failure(1);
+    checked.wait_for_report("host1", &["weft host remove host2\n"]);
+    let ping = lab.exec("host1", &["weft", "trace", "host2"]).failure(1);
     assert!(ping.contains("host2 is down or unreachable"), "{ping}");
     lab.ok("host2", &["nft", "delete", "table", "inet", "other"]);
     checked.wait_until_healthy();
 
     lab.crash("host3");
-    checked.wait_for_report("host1", &["host3: ", "is weft running on it", "weft rmpeer host3\n"]);
+    checked.wait_for_report("host1", &["host3: ", "is weft running on it", "weft host remove host3\n"]);
     eventually("containers there are gone", DETECTION_TIMEOUT, || {
         let records = lab.ok("host1", &["weft", "status", "dns"]);
         ensure(!records.lines().any(|line| line.starts_with("c3 ")), records)

@@ -1,4 +1,4 @@
-//! `weft ping`, `weft check` and the commands of `weft debug` name what is wrong, and what to do about it.
+//! `weft trace`, `weft check` and the commands of `weft debug` name what is wrong, and what to do about it.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -13,15 +13,18 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(40);
 #[ignore = "needs root"]
 fn ping_shows_the_route_to_a_container_or_why_it_is_unreachable() {
     let lab = Lab::up("ping", 2, 2, &[]);
-    let ping = |target: &str| lab.exec("host1", &["weft", "ping", target]);
+    let ping = |target: &str| lab.exec("host1", &["weft", "trace", target]);
     let stdout = eventually("names are known", PROPAGATION_TIMEOUT, || {
         let outcome = ping("c3");
         ensure(outcome.code == Some(0), format!("{outcome:?}"))?;
         Ok::<_, String>(outcome.stdout)
     });
     assert!(stdout.contains("on host2: answers in "), "{stdout}");
-    assert!(stdout.contains("a frame of 1376 bytes in "), "{stdout}");
-    assert!(stdout.contains("direct, encrypted, "), "{stdout}");
+    assert!(stdout.contains("; direct, "), "{stdout}");
+    let json = lab.ok("host1", &["weft", "--json", "trace", "c3"]);
+    let pongs: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert!(pongs[0]["full_frame_us"].is_u64() && pongs[0]["mtu"] == 1376, "{json}");
+    assert!(pongs[0]["way"].as_str().unwrap().starts_with("direct, encrypted, "), "{json}");
     assert!(ping("c1").success().contains("on this host"));
     assert!(ping("host2").success().starts_with("host2: direct, "));
 
@@ -132,7 +135,7 @@ fn json_logs_follow_the_log_level_and_a_support_bundle_omits_the_password() {
     let again = lab.exec("host1", &["weft", "report", "--bundle", file]);
     assert_eq!(again.code, Some(1), "{again:?}");
 
-    lab.ok("host1", &["weft", "log-level", "info"]);
+    lab.ok("host1", &["weft", "settings", "set", "log-level", "info"]);
     lab.ok("host2", &["weft", "reset"]);
     eventually("a line is logged at INFO", PROPAGATION_TIMEOUT, || ensure(read_log().contains(info_level), "none is"));
     for line in read_log().lines() {
@@ -145,8 +148,8 @@ fn json_logs_follow_the_log_level_and_a_support_bundle_omits_the_password() {
 #[ignore = "needs root"]
 fn capture_writes_a_containers_frames_as_pcapng() {
     let lab = Lab::up("capture", 2, 1, &[]);
-    let start_captures = "weft capture c2 -w /run/all >/dev/null 2>&1 & \
-        weft capture --count 2 -w /run/two >/run/said 2>&1 &";
+    let start_captures = "weft debug capture c2 -w /run/all >/dev/null 2>&1 & \
+        weft debug capture --count 2 -w /run/two >/run/said 2>&1 &";
     lab.ok("host1", &["sh", "-c", start_captures]);
     eventually("an echo is written", PROPAGATION_TIMEOUT, || {
         lab.ping("c1", "c2")?;
@@ -163,7 +166,7 @@ fn capture_writes_a_containers_frames_as_pcapng() {
         let output = lab.exec("host1", &["cat", "/run/said"]).stdout;
         ensure(output.contains("2 frames"), output)
     });
-    let unknown = lab.exec("host1", &["weft", "capture", "nobody", "-w", "/run/x"]);
+    let unknown = lab.exec("host1", &["weft", "debug", "capture", "nobody", "-w", "/run/x"]);
     assert!(unknown.failure(1).contains("nobody"));
 }
 
@@ -171,7 +174,7 @@ fn capture_writes_a_containers_frames_as_pcapng() {
 #[ignore = "needs root"]
 fn watch_shows_unanswered_flows_with_the_reason() {
     let lab = Lab::up("watch", 2, 1, &[]);
-    let line = "weft watch --dropped > /run/watch 2>&1 & weft watch --json > /run/all 2>&1 & sleep 1";
+    let line = "weft debug watch --dropped > /run/watch 2>&1 & weft debug watch --json > /run/all 2>&1 & sleep 1";
     lab.ok("host1", &["sh", "-c", line]);
     let unused_address = "10.32.99.99";
     lab.exec("c1", &["weft", "lab", "ping", unused_address]);

@@ -84,7 +84,7 @@ fn frames_leave_a_lossy_link_for_a_detour() {
             let stdout = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).stdout;
             ensure(stdout.contains("50/50"), stdout)
         });
-        let stdout = lab.ok("host1", &["weft", "ping", "host2"]);
+        let stdout = lab.ok("host1", &["weft", "trace", "host2"]);
         assert!(
             stdout.contains("host3") && (stdout.contains("loses packets") || stdout.contains("detour")),
             "{stdout}"

@@ -1,4 +1,4 @@
-//! `weft capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
+//! `weft debug capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
 
 pub(super) mod frames;
 mod pcapng;

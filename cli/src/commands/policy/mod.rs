@@ -145,7 +145,7 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> CommandR
     }
 }
 
-pub(super) async fn list(caller: &mut Caller) -> CommandResult {
+async fn list(caller: &mut Caller) -> CommandResult {
     let found = caller.client.policies().await?;
     if let Some(error) = &found.trouble {
         caller.output.note(error);

@@ -1,4 +1,4 @@
-//! `weft state`: shows the state file in readable form and, while the router is stopped, edits it.
+//! `weft debug state`: shows the state file in readable form and, while the router is stopped, edits it.
 
 mod editor;
 

@@ -4,7 +4,7 @@ use clap::Parser;
 
 use crate::LaunchArgs;
 use crate::commands::attach::AddressOrTarget;
-use crate::commands::earlier::EarlierCommand;
+use crate::commands::weave::commands::WeaveCommand;
 use crate::commands::*;
 
 /// One Ethernet for containers on many hosts
@@ -47,11 +47,11 @@ fn addresses_and_containers_are_told_apart() {
 
 #[test]
 fn short_h_sets_the_dns_name_in_weave_net_commands() {
-    let Ok(ClientCommand::Earlier(EarlierCommand::Expose(args))) = parse("expose -h gw.weft.local") else {
+    let Ok(ClientCommand::Weave(WeaveCommand::Expose(args))) = parse("expose -h gw.weft.local") else {
         panic!("expose");
     };
     assert_eq!(args.name.as_deref(), Some("gw.weft.local"));
-    let Ok(ClientCommand::Earlier(EarlierCommand::DnsAdd(args))) = parse("dns-add 192.0.2.1 c1 -h db") else {
+    let Ok(ClientCommand::Weave(WeaveCommand::DnsAdd(args))) = parse("dns-add 192.0.2.1 c1 -h db") else {
         panic!("dns-add");
     };
     assert_eq!(args.operands.len(), 2);
@@ -71,7 +71,7 @@ fn invalid_arguments_get_a_specific_error_message() {
         ("attach --host --label a=b", "cannot be used with"),
         ("attach --without-masquerade c1", "--host"),
         ("detach --bridge docker0 c1", "cannot be used with"),
-        ("status everything", "[possible values: targets, connections, peers, macs, dns, ipam, networks, "),
+        ("status everything", "[possible values: targets, connections, peers, macs, dns, ipam]"),
         ("atach c1", "attach"),
         ("attach c1 --name x --without-dns", "cannot be used with"),
         ("dns-add", "IP|CONTAINER"),

@@ -1,10 +1,12 @@
 //! All commands that exist for users of Weave Net.
 //!
-//! `invocation` translates a command that was typed as `weave`. `flags` has the options that weft has no use for,
-//! `report` the fields of `weave report -f`, and `status` the text of `weave status`. `cni` has Weave Net's CNI plugins,
-//! `programs` and `setup` put weft in the place of its files, and `migrate` moves a running cluster.
+//! `commands` has the commands that only Weave Net spells this way, and `invocation` translates a command that was
+//! typed as `weave`. `flags` has the options that weft has no use for, `report` the fields of `weave report -f`, and
+//! `status` the text of `weave status`. `cni` has Weave Net's CNI plugins, `programs` and `setup` put weft in the place
+//! of its files, and `migrate` moves a running cluster.
 
 pub(crate) mod cni;
+pub(super) mod commands;
 mod docker_host;
 mod flags;
 pub(crate) mod invocation;

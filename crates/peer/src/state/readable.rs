@@ -1,7 +1,7 @@
 //! The readable form of an address pool: its ring, its allocations and the promises of this host.
 //!
 //! The state file has these as one string with a checksum, because the release before reads nothing else. This
-//! form is for `weft state`, and for people who write a state file by hand.
+//! form is for `weft debug state`, and for people who write a state file by hand.
 //!
 //! Invariant: converting a saved pool to the readable form and back gives the same pool.
 

@@ -1,8 +1,8 @@
 //! Revocation: permanently excludes a host that knows the password, by giving all others a new one at once.
 //!
 //! ```text
-//!   weft revoke host3 ──▶ host1: ends connections with all but those that stay, takes the new password
-//!                           └──▶ host2, a neighbour that stays: the same, and notifies its neighbours …
+//!   weft host revoke host3 ──▶ host1: ends connections with all but those that stay, takes the new password
+//!                                └──▶ host2, a neighbour that stays: the same, and notifies its neighbours …
 //! ```
 //!
 //! Gossip cannot carry the new password at first: a host that has not learned of the revocation would pass it to the
