@@ -1,8 +1,7 @@
 //! Test fixtures: a fake router that only records what it is asked, a fake Docker daemon, and namespaces to attach.
 //!
-//! The fake router has the API of release 0.2.0, so these tests also cover the client's fallback for such a router. It
-//! also accepts an engine's report, which it only stores: the effects of a report are tested with real peers, in
-//! `tests/sim`.
+//! The fake router keeps the records of containers in the simplest way. It only stores an engine's report: the effects
+//! of a report are tested with real peers, in `tests/sim`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,20 +10,21 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
-use axum::routing::{any, get};
+use axum::routing::{get, post, put};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use weft_api::endpoint::{Sync, Synced};
-use weft_api::policy::SetLabels;
+use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::types::{
-    AddName, AddPool, Address, Addresses, Allocate, Bind, Claim, Expose, Hide, Holders, JoinNetwork, Network,
-    NetworkUsers, Pool, RemoveNames, RemovedNames, Unbind, UsedNetwork, UsedNetworks,
+    AddName, AddPool, Address, Addresses, Bind, Claim, Expose, Hide, Holders, JoinNetwork, Network, NetworkUsers, Pool,
+    RemoveNames, RemovedNames, UsedNetwork, UsedNetworks,
 };
 use weft_api::{Cidr, Client, ContainerId, routes};
 use weft_wire::NetworkKey;
 
 mod docker;
+mod endpoints;
 mod namespaces;
 mod restart;
 
@@ -91,24 +91,25 @@ impl FakeRouter {
             next: 1,
         };
         let state = Arc::new(Mutex::new(state));
-        let ip = get(held).post(allocate).put(claim).delete(free_all);
-        let name = axum::routing::put(add_name).delete(remove_names);
         let router = axum::Router::new()
             .route(routes::NETWORK, get(network))
-            .route(routes::NETWORK_USER, axum::routing::put(join).delete(leave))
+            .route(routes::NETWORK_USER, put(join))
             .route(routes::NETWORKS, get(network_users))
             .route(routes::NETWORKS_OF, get(networks_of))
-            .route(routes::POOL, axum::routing::put(add_pool))
-            .route(routes::NETWORK_OF, get(network_of))
+            .route(routes::POOL, put(add_pool))
             .route(routes::STATUS, get(status))
-            .route(routes::ENDPOINTS, axum::routing::put(sync))
-            .route(routes::IP, ip)
-            .route(routes::IP_ADDR, any(free))
+            .route(routes::ENDPOINTS, get(endpoints::list).put(sync))
+            .route(routes::ENDPOINT, put(endpoints::attach).delete(endpoints::detach))
+            .route(routes::IP, get(held).put(claim))
             .route(routes::HOLDERS, get(holders))
-            .route(routes::NAME, name)
-            .route(routes::BINDING, axum::routing::put(bind).delete(unbind))
-            .route(routes::LABELS, axum::routing::put(set_labels))
-            .route(routes::EXPOSE, axum::routing::post(expose).delete(hide))
+            .route(routes::NAME, put(add_name).delete(remove_names))
+            .route(routes::LABELS, put(set_labels))
+            .route(routes::EXPOSE, post(expose).delete(hide))
+            .route(routes::PROJECT_NETWORKS, put(ignore))
+            .route(routes::COMPOSE_SERVICES, put(ignore))
+            .route(routes::DISCOVERY, put(ignore))
+            .route(routes::GATEWAY_BRIDGE_FAULTS, put(ignore))
+            .route(routes::CONTAINER_FAULTS, put(ignore))
             .merge(restart::routes())
             .with_state(Arc::clone(&state));
         let dir = TempDir::new().unwrap();
@@ -173,8 +174,9 @@ async fn network(State(state): State<Shared>) -> Json<Network> {
     Json(state.lock().unwrap().network.clone())
 }
 
-async fn network_of(State(state): State<Shared>, Path(key): Path<NetworkKey>) -> Json<Network> {
-    Json(network_with_key(&state.lock().unwrap(), &key))
+/// Accepts a report that no test reads.
+async fn ignore(_: Json<serde_json::Value>) -> StatusCode {
+    StatusCode::NO_CONTENT
 }
 
 async fn sync(State(state): State<Shared>, Json(report): Json<Sync>) -> Json<Synced> {
@@ -186,40 +188,19 @@ async fn sync(State(state): State<Shared>, Json(report): Json<Sync>) -> Json<Syn
 /// Returns a status report with only the parts that this crate reads.
 async fn status(State(state): State<Shared>) -> Response {
     let state = state.lock().unwrap();
-    let mut holders = Vec::new();
-    for (container, cidrs) in &state.held {
-        holders.extend(cidrs.iter().map(|cidr| json!({ "container": container, "cidr": cidr })));
-    }
-    let mut macs = Vec::new();
-    for binding in &state.bindings {
-        macs.push(json!({ "mac": binding.mac, "peer": "02:00:00:00:00:01", "nickname": "host1",
-            "addresses": binding.addresses, "age_s": 0 }));
-    }
-
     let router = json!({
         "protocol": "1", "name": "02:00:00:00:00:01", "nickname": "host1", "encryption": "open",
         "discovery": true, "cluster": "weft", "port": 6783, "targets": [], "connections": [],
-        "peers": [], "trusted_subnets": [], "unicast_routes": [], "flood_routes": [], "macs": macs,
+        "peers": [], "trusted_subnets": [], "unicast_routes": [], "flood_routes": [], "macs": [],
         "drops": {},
     });
     let ipam = json!({
         "status": "ready", "range": "10.32.0.0/12", "default_subnet": "10.32.0.0/16",
-        "owners": [], "active": holders.len(), "holders": holders, "pending": [], "conflicts": [],
+        "owners": [], "active": 0, "holders": [], "pending": [], "conflicts": [],
         "fenced": !state.leased,
     });
-
-    let mut entries = Vec::new();
-    for name in &state.names {
-        entries.push(json!({ "name": format!("{}.", name.name), "container": name.container,
-            "origin": "02:00:00:00:00:01", "address": name.addr }));
-    }
-    let dns = state
-        .network
-        .domain
-        .as_ref()
-        .map(|domain| json!({ "domain": domain, "addresses": [], "upstream": [], "ttl": 1, "entries": entries }));
     Json(json!({
-        "version": "0.1.0", "router": router, "ipam": ipam, "dns": dns,
+        "version": env!("CARGO_PKG_VERSION"), "router": router, "ipam": ipam, "dns": null,
         "network": state.network, "warnings": [],
     }))
     .into_response()
@@ -228,34 +209,6 @@ async fn status(State(state): State<Shared>) -> Response {
 async fn held(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
     let cidrs = state.lock().unwrap().held.get(&id).cloned().unwrap_or_default();
     Json(Addresses { cidrs })
-}
-
-async fn allocate(
-    State(state): State<Shared>,
-    Path(id): Path<ContainerId>,
-    Json(wanted): Json<Allocate>,
-) -> Json<Address> {
-    let leased = state.lock().unwrap().leased;
-    if !leased {
-        std::future::pending::<()>().await;
-    }
-    let mut state = state.lock().unwrap();
-    let default = state.network.default_subnet.unwrap();
-    let subnet = wanted.subnet.unwrap_or(default);
-    let next = state.next;
-    let held = state.held.entry(id).or_default();
-    let has = held.iter().find(|held| subnet.contains(held.addr()));
-    if let Some(cidr) = has.copied() {
-        return Json(Address { cidr });
-    }
-    let addr: IpAddr = match subnet.addr() {
-        IpAddr::V4(base) => (base | std::net::Ipv4Addr::from([0, 0, 0, next])).into(),
-        IpAddr::V6(base) => (base | std::net::Ipv6Addr::from_bits(next.into())).into(),
-    };
-    let cidr = Cidr::new(addr, subnet.prefix()).unwrap();
-    held.push(cidr);
-    state.next += 1;
-    Json(Address { cidr })
 }
 
 /// Returns the network with this key. Every network but the default one has the bridge `weft-other`.
@@ -277,12 +230,6 @@ async fn join(
     let key: NetworkKey = key.parse().unwrap();
     state.users.insert((user, key.clone()), multicast);
     Json(network_with_key(&state, &key))
-}
-
-async fn leave(State(state): State<Shared>, Path((key, user)): Path<(String, ContainerId)>) -> StatusCode {
-    let key: NetworkKey = key.parse().unwrap();
-    state.lock().unwrap().users.remove(&(user, key));
-    StatusCode::NO_CONTENT
 }
 
 async fn network_users(State(state): State<Shared>) -> Json<NetworkUsers> {
@@ -309,40 +256,10 @@ async fn claim(
     Path(id): Path<ContainerId>,
     Json(Claim { cidr }): Json<Claim>,
 ) -> Response {
-    let mut state = state.lock().unwrap();
-    if state.refuse_claims {
-        return refused(StatusCode::CONFLICT, "host2 owns it");
+    match state.lock().unwrap().claim(&id, cidr) {
+        Ok(()) => Json(Address { cidr }).into_response(),
+        Err(why) => refused(StatusCode::CONFLICT, why),
     }
-    if state.held.iter().any(|(holder, cidrs)| *holder != id && has_address(cidrs, cidr.addr())) {
-        return refused(StatusCode::CONFLICT, "another container has it");
-    }
-    let held = state.held.entry(id).or_default();
-    if !held.contains(&cidr) {
-        held.push(cidr);
-    }
-    Json(Address { cidr }).into_response()
-}
-
-async fn free(State(state): State<Shared>, Path((id, addr)): Path<(ContainerId, IpAddr)>) -> Response {
-    let mut state = state.lock().unwrap();
-    for binding in &mut state.bindings {
-        binding.addresses.retain(|bound| binding.container != id || *bound != addr);
-    }
-    state.bindings.retain(|binding| !binding.addresses.is_empty());
-    let held = state.held.entry(id).or_default();
-    let before = held.len();
-    held.retain(|cidr| cidr.addr() != addr);
-    if held.len() == before {
-        return refused(StatusCode::NOT_FOUND, "nobody holds it");
-    }
-    StatusCode::NO_CONTENT.into_response()
-}
-
-async fn free_all(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
-    let mut state = state.lock().unwrap();
-    state.bindings.retain(|binding| binding.container != id);
-    let cidrs = state.held.remove(&id).unwrap_or_default();
-    Json(Addresses { cidrs })
 }
 
 async fn holders(State(state): State<Shared>, Path(addr): Path<IpAddr>) -> Json<Holders> {
@@ -357,50 +274,23 @@ fn has_address(cidrs: &[Cidr], addr: IpAddr) -> bool {
 }
 
 async fn add_name(State(state): State<Shared>, Json(name): Json<AddName>) -> Response {
-    let mut state = state.lock().unwrap();
-    if state.refuse_names {
-        return refused(StatusCode::BAD_REQUEST, "that is no name");
+    match state.lock().unwrap().add_name(name) {
+        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+        Err(why) => refused(StatusCode::BAD_REQUEST, why),
     }
-    if !state.names.contains(&name) {
-        state.names.push(name);
-    }
-    StatusCode::NO_CONTENT.into_response()
 }
 
 async fn remove_names(State(state): State<Shared>, Json(filter): Json<RemoveNames>) -> Json<RemovedNames> {
-    let mut state = state.lock().unwrap();
-    let stays = |name: &AddName| {
-        filter.name.as_ref().is_some_and(|wanted| *wanted != name.name)
-            || filter.container.as_ref().is_some_and(|wanted| *wanted != name.container)
-            || filter.addr.is_some_and(|wanted| wanted != name.addr)
-    };
-    state.retain_suspended_names(stays);
-    let before = state.names.len();
-    state.names.retain(|name| filter.suspended || stays(name));
-    let removed = u64::try_from(before - state.names.len()).unwrap();
-    Json(RemovedNames { removed })
+    Json(RemovedNames { removed: state.lock().unwrap().remove_names(&filter) })
 }
 
-async fn bind(State(state): State<Shared>, Json(binding): Json<Bind>) -> Response {
-    let mut state = state.lock().unwrap();
-    if state.refuse_bindings {
-        return refused(StatusCode::SERVICE_UNAVAILABLE, "that is too much");
-    }
-    state.bindings.retain(|other| other.mac != binding.mac);
-    state.resume_names(&binding.container);
-    state.bindings.push(binding);
-    StatusCode::NO_CONTENT.into_response()
-}
-
-async fn set_labels(State(state): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<SetLabels>) {
-    let request = request.engine.unwrap_or_default();
-    state.lock().unwrap().labels.insert(id, request);
-}
-
-async fn unbind(State(state): State<Shared>, Json(gone): Json<Unbind>) -> StatusCode {
-    let mut state = state.lock().unwrap();
-    state.bindings.retain(|binding| binding.container != gone.container);
-    StatusCode::NO_CONTENT
+async fn set_labels(
+    State(state): State<Shared>,
+    Path(id): Path<ContainerId>,
+    Json(request): Json<SetLabels>,
+) -> Json<FormerLabels> {
+    state.lock().unwrap().labels.insert(id, request.engine.unwrap_or_default());
+    Json(FormerLabels::default())
 }
 
 async fn expose(State(state): State<Shared>, Json(Expose { cidr, .. }): Json<Expose>) -> Response {

@@ -21,13 +21,7 @@ pub(crate) struct Suspended {
 }
 
 pub(super) fn routes() -> Router<Shared> {
-    Router::new().route(routes::ATTACHMENTS, get(attachments).put(keep)).route(routes::NAMES, delete(suspend_names))
-}
-
-async fn keep(State(state): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<Attachment>) -> StatusCode {
-    let suspended = &mut state.lock().unwrap().suspended.attachments;
-    suspended.entry(id).or_default().push(request);
-    StatusCode::NO_CONTENT
+    Router::new().route(routes::ATTACHMENTS, get(attachments)).route(routes::NAMES, delete(suspend_names))
 }
 
 async fn attachments(State(state): State<Shared>, Path(id): Path<ContainerId>) -> Json<Attachments> {
@@ -44,10 +38,7 @@ async fn suspend_names(
     Path(id): Path<ContainerId>,
     Json(request): Json<SuspendNames>,
 ) -> StatusCode {
-    let mut state = state.lock().unwrap();
-    let mut gone = take_names(&mut state.names, &id);
-    gone.retain(|name| !request.of_engine.contains(&name.name));
-    state.suspended.names.extend(gone);
+    state.lock().unwrap().suspend_names(&id, &request.of_engine);
     StatusCode::NO_CONTENT
 }
 
@@ -58,6 +49,18 @@ fn take_names(names: &mut Vec<AddName>, id: &ContainerId) -> Vec<AddName> {
 }
 
 impl RouterState {
+    /// Records how a container is to be attached when it starts again.
+    pub(super) fn keep_attachment(&mut self, id: &ContainerId, attachment: Attachment) {
+        self.suspended.attachments.entry(id.clone()).or_default().push(attachment);
+    }
+
+    /// Suspends the names of a container, and forgets those that its engine provides.
+    pub(super) fn suspend_names(&mut self, id: &ContainerId, of_engine: &[String]) {
+        let mut gone = take_names(&mut self.names, id);
+        gone.retain(|name| !of_engine.contains(&name.name));
+        self.suspended.names.extend(gone);
+    }
+
     /// Restores the suspended names of a container that has an interface again.
     pub(super) fn resume_names(&mut self, id: &ContainerId) {
         self.names.extend(take_names(&mut self.suspended.names, id));
