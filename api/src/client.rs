@@ -430,7 +430,7 @@ fn request(method: Method, path: &str, body: Bytes) -> Request<Bytes> {
     request
 }
 
-/// Parses an error response; a body in another format (from a proxy or an older router) is shown verbatim.
+/// Parses an error response; a body in another format (from a proxy) is shown verbatim.
 fn refused(status: StatusCode, body: &[u8]) -> CallError {
     let parsed = serde_json::from_slice::<Refusal>(body).ok().filter(|refusal| refusal.error != UNKNOWN_CALL);
     if let Some(refusal) = parsed {
@@ -449,14 +449,6 @@ fn refused(status: StatusCode, body: &[u8]) -> CallError {
         format!("the router answers {status}: {text}")
     };
     CallError::Refused { status: status.as_u16(), refusal: Refusal { error, hint: None } }
-}
-
-/// Returns the response, or the default value if the router's release does not support the call.
-fn default_if_unsupported<T: Default>(response: Called<T>) -> Called<T> {
-    match response {
-        Err(error) if error.is_of_another_release() => Ok(T::default()),
-        response => response,
-    }
 }
 
 fn encode_body(path: &str, body: Option<&impl Serialize>) -> Called<Bytes> {
@@ -590,10 +582,8 @@ mod tests {
         let (_dir, client) = serve(router);
         for error in [client.policies().await.unwrap_err(), client.services().await.unwrap_err()] {
             assert!(error.to_string().contains("another release"), "{error}");
-            assert!(!error.is_not_found() && error.is_of_another_release());
+            assert!(!error.is_not_found());
         }
-        let id = ContainerId::expose();
-        assert!(client.reach_services(&id).await.is_ok());
     }
 
     #[tokio::test]

@@ -1,8 +1,7 @@
 //! The settings that the CNI plugin and podman's driver send for an attachment, beyond its addresses and names.
 //!
-//! The state file, and plugins of release 0.2.0, store them among the engine's labels. The router reads these labels
-//! only for the ids of CNI attachments, and the plugin removes them from the labels that the engine reports, so an
-//! image cannot set them.
+//! The state file stores them among the engine's labels. The router reads these labels only for the ids of CNI
+//! attachments, and removes them from the labels that an engine reports, so an image cannot set them.
 
 use std::collections::BTreeMap;
 use std::fmt;

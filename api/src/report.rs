@@ -217,7 +217,7 @@ pub struct Connection {
     /// The kind of cipher that seals frames; none before there are keys, or if frames go in clear. `Aes256Gcm` covers
     /// every AES-based cipher, because clients know only these two values; `cipher` has the exact name.
     pub encrypted: Option<Suite>,
-    /// The name of the cipher, as in `aegis-256`. None from routers before 0.2.
+    /// The name of the cipher, as in `aegis-256`; `None` if `encrypted` is.
     #[serde(default)]
     pub cipher: Option<String>,
     /// Round trip of the last heartbeat, in microseconds.

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use sd_notify::NotifyState;
-use tracing::info;
 use weft_api::Client;
 use weft_linux::system::descriptors;
 use weft_peer::Handover;
@@ -16,7 +15,6 @@ use weft_peer::Handover;
 use super::channel::{Channel, HANDOVER_TIMEOUT, is_gone};
 use super::{FD_STORE_NAME, Message, Sessions, Sockets};
 use crate::host::clock::now;
-use crate::process::stop::wait_until_stopped;
 
 /// The age beyond which an offer is useless: neighbours have closed its connections, and other hosts have taken over
 /// its gateways.
@@ -45,19 +43,13 @@ impl Predecessor {
         Some(Self { channel, is_stored: true })
     }
 
-    /// Asks the router at this control socket to hand over. `None` if there is none, or it was stopped because it cannot.
+    /// Asks the router at this control socket to hand over. `None` if there is none.
     pub(crate) async fn ask(socket: &Path, random: u64) -> anyhow::Result<Option<Self>> {
         let client = Client::new(socket);
         let name = format!("weft-handover-{random:016x}");
         let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
         match client.hand_over(&name).await {
             Ok(()) => {}
-            Err(error) if error.is_of_another_release() => {
-                info!("the running router is of a release without handovers: it is stopped");
-                client.stop().await?;
-                wait_until_stopped(&client).await?;
-                return Ok(None);
-            }
             Err(error @ weft_api::CallError::Silent { .. }) => return Err(error.into()),
             Err(error) if error.is_absence() => return Ok(None),
             Err(error) => return Err(error.into()),

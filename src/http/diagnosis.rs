@@ -105,7 +105,7 @@ async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> 
     let (_, mut answers) = run_survey(&daemon, move |peer, now| peer.inspect(request, now)).await?;
     let why = match answers.pop_first().map(|(_, details)| details.inspection) {
         Some(Some(inspection)) => return Ok(Json(inspection)),
-        Some(None) => "its host cannot inspect it, or runs a release that is too old for that",
+        Some(None) => "its host cannot inspect it",
         None => "its host does not answer",
     };
     Err(Failure::unavailable(why).into())

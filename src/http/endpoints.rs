@@ -4,7 +4,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use weft_api::cni::CniSettings;
 use weft_api::endpoint::{Attach, Attached};
 use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::{ContainerId, restart, routes, types as api};
@@ -118,11 +117,10 @@ async fn set_labels(
     if labels.operator.is_some() {
         daemon.command(|peer, _| peer.probe_disk()).await?;
     }
-    let cni = if container.is_cni() { labels.engine.as_mut().map(CniSettings::take) } else { None };
     let pod = fetch_pod_labels(&daemon, &mut labels).await?;
     let former = daemon.request(move |daemon, now| {
         update_pod_labels(daemon, pod, &mut labels, now);
-        daemon.peer.endpoints(now).set_labels(&container, labels, cni)
+        daemon.peer.endpoints(now).set_labels(&container, labels)
     });
     Ok(Json(former.await?.0))
 }

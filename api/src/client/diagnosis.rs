@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, default_if_unsupported};
+use super::{Called, Client};
 use crate::codes::{SurveyWithCodes, WithCodes};
 use crate::directory::{Containers, ContainersWithNodes};
 use crate::inspection::{Inspect, Inspection};
@@ -31,9 +31,9 @@ impl Client {
         self.get(routes::TRAFFIC).await
     }
 
-    /// Returns the containers that this host knows of. The list is empty if the router is of release 0.2.0 or earlier.
+    /// Returns the containers that this host knows of.
     pub async fn containers(&self) -> Called<Containers> {
-        default_if_unsupported(self.get(routes::CONTAINERS).await)
+        self.get(routes::CONTAINERS).await
     }
 
     /// Asks every host for its containers. Takes a few seconds if a host does not answer.
@@ -43,7 +43,7 @@ impl Client {
 
     /// Returns the same as [`Self::containers`], with the hosts that are Kubernetes nodes.
     pub async fn containers_with_nodes(&self) -> Called<ContainersWithNodes> {
-        default_if_unsupported(self.get(routes::CONTAINERS).await)
+        self.get(routes::CONTAINERS).await
     }
 
     /// Returns the same as [`Self::survey_containers`], with the hosts that are Kubernetes nodes.

@@ -1,10 +1,8 @@
 //! Calls about the records of this host's containers.
 
-mod older_router;
-
 use hyper::Method;
 
-use super::{Called, Client, default_if_unsupported};
+use super::{Called, Client};
 use crate::compose::ComposeService;
 use crate::container_fault::ContainerFault;
 use crate::discovery;
@@ -16,49 +14,41 @@ impl Client {
     /// Creates or extends a container's record. Waits for addresses up to [`Attach::timeout_ms`].
     pub async fn attach(&self, container: &ContainerId, request: &Attach) -> Called<Attached> {
         let path = routes::endpoint(container);
-        let response = if request.is_made {
+        if request.is_made {
             self.fetch(Method::PUT, &path, Some(request)).await
         } else {
             self.fetch_from_peers(Method::PUT, &path, request).await
-        };
-        match response {
-            Err(error) if error.is_of_another_release() => older_router::attach(self, container, request).await,
-            response => response,
         }
     }
 
     /// Deletes a container's record, or a part of it.
     pub async fn detach(&self, container: &ContainerId, request: &Detach) -> Called<()> {
-        match self.send(Method::DELETE, &routes::endpoint(container), Some(request)).await {
-            Err(error) if error.is_of_another_release() => older_router::detach(self, container, request).await,
-            response => response,
-        }
+        self.send(Method::DELETE, &routes::endpoint(container), Some(request)).await
     }
 
-    /// Reports an engine's current containers, so that the router can delete stale records. A router of an earlier
-    /// release deletes nothing; the stale records remain until it is upgraded.
+    /// Reports an engine's current containers, so that the router can delete stale records.
     pub async fn sync(&self, request: &Sync) -> Called<Synced> {
-        default_if_unsupported(self.fetch(Method::PUT, routes::ENDPOINTS, Some(request)).await)
+        self.fetch(Method::PUT, routes::ENDPOINTS, Some(request)).await
     }
 
     /// Reports the networks of this host's Compose projects, which the router compares with those of other hosts.
     pub async fn set_project_networks(&self, networks: &[ProjectNetwork]) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::PROJECT_NETWORKS, Some(&networks)).await)
+        self.send(Method::PUT, routes::PROJECT_NETWORKS, Some(&networks)).await
     }
 
     /// Returns the networks that the Compose projects of all hosts have on weft.
     pub async fn project_networks(&self) -> Called<Vec<ProjectNetwork>> {
-        default_if_unsupported(self.get(routes::PROJECT_NETWORKS).await)
+        self.get(routes::PROJECT_NETWORKS).await
     }
 
     /// Reports the services of this host's Compose projects on weft.
     pub async fn set_compose_services(&self, services: &[ComposeService]) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::COMPOSE_SERVICES, Some(&services)).await)
+        self.send(Method::PUT, routes::COMPOSE_SERVICES, Some(&services)).await
     }
 
     /// Reports changes of this host's containers for discovery. A router that has had no complete report refuses others.
     pub async fn report_for_discovery(&self, report: &discovery::Report) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::DISCOVERY, Some(report)).await)
+        self.send(Method::PUT, routes::DISCOVERY, Some(report)).await
     }
 
     /// Waits for some seconds until the containers of all hosts have another version than this, and returns them.
@@ -68,7 +58,7 @@ impl Client {
 
     /// Returns the Compose services of all hosts, sorted by project, service and host.
     pub async fn compose_services(&self) -> Called<Vec<ComposeService>> {
-        default_if_unsupported(self.get(routes::COMPOSE_SERVICES).await)
+        self.get(routes::COMPOSE_SERVICES).await
     }
 
     /// Makes the router join these bridges of Docker, and leave all others.
@@ -83,19 +73,16 @@ impl Client {
 
     /// Reports the faults of Docker's gateway bridge, which the router shows as warnings.
     pub async fn set_gateway_bridge_faults(&self, faults: &[gateway_bridge::Fault]) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::GATEWAY_BRIDGE_FAULTS, Some(&faults)).await)
+        self.send(Method::PUT, routes::GATEWAY_BRIDGE_FAULTS, Some(&faults)).await
     }
 
     /// Reports the settings that Docker's containers lack, which the router shows as warnings.
     pub async fn set_container_faults(&self, faults: &[ContainerFault]) -> Called<()> {
-        default_if_unsupported(self.send(Method::PUT, routes::CONTAINER_FAULTS, Some(&faults)).await)
+        self.send(Method::PUT, routes::CONTAINER_FAULTS, Some(&faults)).await
     }
 
     /// Returns the records of this host's containers.
     pub async fn endpoints(&self) -> Called<Endpoints> {
-        match self.get(routes::ENDPOINTS).await {
-            Err(error) if error.is_of_another_release() => Ok(older_router::endpoints(self.status().await?)),
-            response => response,
-        }
+        self.get(routes::ENDPOINTS).await
     }
 }

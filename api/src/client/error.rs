@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{MAX_RESPONSE_BYTES, UNKNOWN_CALL_STATUS};
+use super::MAX_RESPONSE_BYTES;
 use crate::routes::failure_beside;
 use crate::types::Refusal;
 
@@ -87,11 +87,6 @@ impl CallError {
     /// Returns whether the router is down or unresponsive, so that a retry may succeed.
     pub const fn is_absence(&self) -> bool {
         matches!(self, Self::NotRunning { .. } | Self::Silent { .. } | Self::Broken { .. })
-    }
-
-    /// Returns whether the router does not know the call, because it is of another release.
-    pub const fn is_of_another_release(&self) -> bool {
-        matches!(self, Self::Refused { status: UNKNOWN_CALL_STATUS, .. })
     }
 
     /// Returns whether the router reported a conflict (status 409).

@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, default_if_unsupported};
+use super::{Called, Client};
 use crate::gateway::{Gateway, GatewayInfo, GatewayRoutes, Gateways};
 use crate::{ContainerId, routes};
 
@@ -22,8 +22,8 @@ impl Client {
         self.delete(&routes::gateway(name)).await
     }
 
-    /// Returns the gateway routes of a local container. The list is empty if the router does not support gateways.
+    /// Returns the gateway routes of a local container.
     pub async fn gateway_routes(&self, container: &ContainerId) -> Called<GatewayRoutes> {
-        default_if_unsupported(self.get(&routes::gateway_routes(container)).await)
+        self.get(&routes::gateway_routes(container)).await
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 
-use super::{Called, Client, Waits, default_if_unsupported, encode_body};
+use super::{Called, Client};
 use crate::bypass::Bypasses;
 use crate::policy::{
     AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies, TestedPolicies,
@@ -38,14 +38,12 @@ impl Client {
         self.get(routes::POLICIES_DENIED).await
     }
 
-    /// Returns the containers that are also on networks where no policy applies. The list is empty if the router's
-    /// release does not detect them.
+    /// Returns the containers that are also on networks where no policy applies.
     pub async fn bypasses(&self) -> Called<Bypasses> {
-        default_if_unsupported(self.get(routes::BYPASSES).await)
+        self.get(routes::BYPASSES).await
     }
 
     /// Updates a container's engine labels and operator labels, where given, and waits until its policies are in force.
-    /// Does not wait if the router does not support policies.
     pub async fn set_labels(
         &self,
         container: &ContainerId,
@@ -54,13 +52,6 @@ impl Client {
     ) -> Called<FormerLabels> {
         let path = routes::labels(container);
         let request = SetLabels { engine: engine.map(selectable), operator };
-        let body = encode_body(&path, Some(&request))?;
-        let response = self.call(Method::PUT, &path, body, Waits::Router).await;
-        let response = default_if_unsupported(response)?;
-        // An older router does not return the former labels.
-        match response.is_empty() {
-            true => Ok(FormerLabels::default()),
-            false => self.parse(&path, &response),
-        }
+        self.fetch(Method::PUT, &path, Some(&request)).await
     }
 }

@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, NO_BODY, default_if_unsupported};
+use super::{Called, Client, NO_BODY};
 use crate::service::{
     Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services, ServicesWithOptions,
     SetHealth, WithOptions,
@@ -48,11 +48,10 @@ impl Client {
         self.fetch_from_peers(Method::PUT, routes::BACKEND, request).await
     }
 
-    /// Waits up to a few seconds until a local container can reach services. Does not wait if the router does not
-    /// support services.
+    /// Waits up to a few seconds until a local container can reach services.
     pub async fn reach_services(&self, container: &ContainerId) -> Called<()> {
         let path = routes::service_client(container);
-        default_if_unsupported(self.send(Method::GET, &path, NO_BODY).await)
+        self.send(Method::GET, &path, NO_BODY).await
     }
 
     /// Removes a service on all hosts.

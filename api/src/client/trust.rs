@@ -2,7 +2,7 @@
 
 use hyper::Method;
 
-use super::{Called, Client, NO_BODY, default_if_unsupported};
+use super::{Called, Client, NO_BODY};
 use crate::roster::{Change, Departed, InviteHosts, ReplaceKey, ReplacedKey, Roster, SetScope};
 use crate::routes;
 use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
@@ -10,22 +10,22 @@ use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recov
 impl Client {
     /// Returns the network's certificate state: admins, revoked hosts, invitations and this host's role.
     pub async fn trust(&self) -> Called<Trust> {
-        default_if_unsupported(self.get(routes::TRUST).await)
+        self.get(routes::TRUST).await
     }
 
-    /// Returns the hosts that may connect. The roster is empty if the router is of release 0.2.0.
+    /// Returns the hosts that may connect.
     pub async fn roster(&self) -> Called<Roster> {
-        default_if_unsupported(self.get(routes::ROSTER).await)
+        self.get(routes::ROSTER).await
     }
 
-    /// Returns a sentence for each protection or thing in use that a change would end; none from a router before 0.4.0.
+    /// Returns a sentence for each protection or thing in use that a change would end.
     pub async fn consequences(&self, change: &Change) -> Called<Vec<String>> {
-        default_if_unsupported(self.fetch(Method::POST, routes::CONSEQUENCES, Some(change)).await)
+        self.fetch(Method::POST, routes::CONSEQUENCES, Some(change)).await
     }
 
     /// Asks the admins to revoke this host's certificate. Call it after the host's addresses are handed over.
     pub async fn depart(&self) -> Called<Departed> {
-        default_if_unsupported(self.fetch(Method::POST, routes::DEPARTURE, NO_BODY).await)
+        self.fetch(Method::POST, routes::DEPARTURE, NO_BODY).await
     }
 
     /// Starts converting the network from a password to certificates.

@@ -198,7 +198,7 @@ pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> CommandRes
     Ok(())
 }
 
-/// Returns the names that belong to the network. A router of an earlier release has none.
+/// Returns the names that belong to the network.
 async fn outside_names(caller: &Caller) -> Vec<OutsideName> {
     let documents = caller.client.manifests().await.unwrap_or_default();
     let manifests = documents.iter().flat_map(|document| Manifest::admit([document]).unwrap_or_default());

@@ -171,8 +171,8 @@ pub(super) async fn with_roster(client: &weft_api::Client, report: &Report) -> a
     Ok(hosts)
 }
 
-/// Returns the networks that take the fast datapath to a host which is reached that way. An older router does not tell,
-/// and has only the default one there.
+/// Returns the networks that take the fast datapath to a host which is reached that way. If the router names
+/// none, that is the default network alone.
 pub(super) async fn fastdp_networks(client: &weft_api::Client, host: PeerName) -> Vec<NetworkKey> {
     let told = client.paths(&host.to_string()).await.map(|paths| paths.fastdp_networks);
     told.ok().filter(|networks| !networks.is_empty()).unwrap_or_else(|| vec![NetworkKey::Default])

@@ -364,8 +364,7 @@ fn open_connection_info(connection: &Connection) -> String {
     if let Some(rtt) = connection.rtt_us {
         text.push_str(&format!(" rtt={}.{:03}ms", rtt / 1000, rtt % 1000));
     }
-    // An older router reports only the suite.
-    if let Some(cipher) = connection.cipher.clone().or_else(|| connection.encrypted.map(|suite| suite.to_string())) {
+    if let Some(cipher) = &connection.cipher {
         text.push_str(&format!(" cipher={cipher}"));
     }
     if !connection.info.is_empty() {

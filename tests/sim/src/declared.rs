@@ -25,7 +25,7 @@ fn declare(world: &mut World, n: usize) -> usize {
         engine: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
         operator: None,
     };
-    world.command(n, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
+    world.command(n, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels));
     world.run_secs(2);
     c
 }

@@ -138,7 +138,7 @@ impl World {
         }
         let isolating = self.isolating(n, role);
         let labels = SetLabels { engine: None, operator: Some(labels(role)) };
-        self.command(n, Request::Labels(c, isolating), |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
+        self.command(n, Request::Labels(c, isolating), |peer, now| peer.endpoints(now).set_labels(&id, labels));
     }
 
     /// Returns whether the disk of a container's host has its interface and labels.

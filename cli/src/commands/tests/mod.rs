@@ -152,7 +152,8 @@ async fn all_peers_are_tried_before_rmpeer_fails() {
         }
         Ok(Json(json!({ "addresses": 262_144 })))
     };
-    let (_dir, socket) = serve(Router::new().route(routes::PEER, any(taken)));
+    let router = Router::new().route(routes::PEER, any(taken)).route(routes::ROSTER, get(async || Json(json!({}))));
+    let (_dir, socket) = serve(router);
     let outcome = weft(&socket, "rmpeer host9 host5").await;
     assert_eq!(outcome.code, exit::ERROR);
     assert_eq!(outcome.stdout, "262144 IPs taken over from host5\n");

@@ -13,8 +13,7 @@ use crate::caller::CommandResult;
 pub(super) struct Paused(Vec<Container>);
 
 impl Paused {
-    /// Asks all hosts for their paused containers, since only a container's own host has all its labels. An older
-    /// router reports none.
+    /// Asks all hosts for their paused containers, since only a container's own host has all its labels.
     pub(super) async fn find(client: &Client) -> Self {
         let mut containers = client.survey_containers().await.map(|all| all.containers).unwrap_or_default();
         containers

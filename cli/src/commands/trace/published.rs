@@ -185,7 +185,7 @@ impl OutsideTrace<'_> {
         let Some((ingress, _)) = ingress else {
             return blocked(
                 &entrance.host,
-                "it has published no ingress address for this client's IP version: it is down, has a scope or runs an older release, or `weft status` there says why",
+                "it has published no ingress address for this client's IP version: it is down or has a scope, or `weft status` there says why",
             );
         };
         Ok(if entrance.options.publish_local { self.from } else { *ingress })

@@ -48,9 +48,6 @@ impl Sender {
                     "cannot enter the network namespace of {name}: run this as root, where the host's processes are visible"
                 ),
                 Some(container) => bail!("{name} runs on {}: run `weft trace` there", container.host),
-                None if names.containers.is_empty() => bail!(
-                    "the router lists no containers: if it is older than this program, `weft restart` replaces it"
-                ),
                 None => bail!("{name} is no container of this host: `weft ps --all` says where each runs"),
             }
         };

@@ -304,15 +304,9 @@ impl EndpointCommands<'_> {
         }
     }
 
-    /// Sets a container's labels, and what its CNI plugin has sent among them. The reply waits until the policies that may
-    /// select the container are in force.
-    pub fn set_labels(
-        &mut self,
-        container: &ContainerId,
-        labels: SetLabels,
-        cni: Option<CniSettings>,
-    ) -> Outcome<FormerLabels> {
-        let former = self.relabel(container, labels, cni);
+    /// Sets a container's labels. The reply waits until the policies that may select the container are in force.
+    pub fn set_labels(&mut self, container: &ContainerId, labels: SetLabels) -> Outcome<FormerLabels> {
+        let former = self.relabel(container, labels, None);
         let enforce = self.enforcement(container);
         Ok(self.outbox.reply(self.kernel, Save::Required, enforce).with(former))
     }

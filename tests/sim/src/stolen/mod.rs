@@ -167,7 +167,7 @@ impl World {
         let declaration =
             [(NAME_LABEL, SERVICE), (PORTS_LABEL, "80")].map(|(key, value)| (key.to_owned(), value.to_owned()));
         let labels = SetLabels { engine: Some(declaration.into()), operator: None };
-        self.command(declarer, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
+        self.command(declarer, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels));
         self.run_secs(10);
     }
 
