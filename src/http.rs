@@ -31,7 +31,6 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_api::codes::WithCodes;
 use weft_api::service::ServiceStatuses;
 use weft_api::{Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, PasswordOrigin, Peer, Pending};
@@ -154,7 +153,7 @@ async fn wrong_method(method: Method) -> (StatusCode, Refusal) {
     (StatusCode::METHOD_NOT_ALLOWED, Refusal(Failure::bad(why)))
 }
 
-async fn report(daemon: &Handle) -> Reply<WithCodes<Report>> {
+async fn report(daemon: &Handle) -> Reply<Report> {
     Ok(daemon.call(|daemon, now| daemon.report(now)).await?)
 }
 

@@ -16,9 +16,9 @@ pub struct Problem {
     pub code: String,
     /// A text that is the same on all hosts for as long as the problem lasts.
     pub id: String,
-    /// The time at which the problem was first seen, in Unix seconds; `None` from a router before release 0.4.0.
+    /// The time at which the problem was first seen, in Unix seconds; `None` until a router has dated it.
     pub since: Option<u64>,
-    /// What the problem is about; `None` from a router before release 0.5.0.
+    /// What the problem is about; `None` only in a journal that a release before 0.5.0 has saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Subject>,
 }

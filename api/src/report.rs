@@ -10,14 +10,14 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
+use crate::codes::{Codes, Diagnosis};
+use crate::monitoring::Problem;
 use crate::{Cidr, ContainerId, types};
 pub use ipam::{Conflict, Elector, Holder, Ipam, Owner, Pending, Reclaim};
 
-/// The warning of a router before release 0.6.0 that has no password.
-pub const OPEN_WARNING: &str = "no password: anybody who reaches this port can join. `weft password` makes one; launch all peers with it in WEFT_PASSWORD or --password-file";
-
 /// The full status report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Report {
     /// The program's version.
     pub version: String,
@@ -49,6 +49,12 @@ pub struct Report {
     pub kubernetes: Option<Kubernetes>,
     /// Warnings for the operator, one sentence each.
     pub warnings: Vec<String>,
+    /// The codes of the warnings, connections and targets. The socket for Compose of a 0.5.0 plugin omits them.
+    #[serde(default)]
+    pub codes: Codes,
+    /// The lasting problems that this host sees. That socket omits them too.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 }
 
 /// The state learned from a Kubernetes API server.
@@ -67,6 +73,31 @@ pub struct Kubernetes {
 }
 
 impl Report {
+    /// Creates a report without pools, DNS, policies or warnings.
+    pub fn new(version: String, router: Router, network: types::Network) -> Self {
+        Self {
+            version,
+            router,
+            ipam: None,
+            pools: Vec::new(),
+            dns: None,
+            network,
+            networks: Vec::new(),
+            copied_state: None,
+            policies: 0,
+            unlabelled: Vec::new(),
+            kubernetes: None,
+            warnings: Vec::new(),
+            codes: Codes::default(),
+            problems: Vec::new(),
+        }
+    }
+
+    /// Returns the warnings, each with its diagnosis.
+    pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
+        self.codes.diagnose_warnings(&self.warnings)
+    }
+
     /// Returns all pools, the default pool first.
     pub fn all_pools(&self) -> impl Iterator<Item = &Ipam> {
         self.ipam.iter().chain(&self.pools)

@@ -2,25 +2,40 @@
 //!
 //! `weft check` analyses it, and `weft trace` finds hosts and containers through [`Located`].
 
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
+use crate::codes::{Codes, Diagnosis, reason};
+use crate::monitoring::Problem;
 use crate::report::{Connection, Pending, Reach, TargetStatus};
-use crate::types::DEFAULT_PORT;
 
 /// The response to `GET /survey`: the status of every host that answered, and the hosts that did not.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Survey {
     /// The hosts that answered, starting with the one that asked.
     pub hosts: Vec<Host>,
     /// Known hosts that did not answer.
     pub silent: Vec<Silent>,
+    /// The advice on how to end each host of the roster that is down.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub remedies: BTreeMap<PeerName, String>,
+    /// The addresses at which each silent host is tried.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub addresses: BTreeMap<PeerName, Vec<SocketAddr>>,
+    /// The findings that may be intended, and so are no problems.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<Problem>,
+    /// The problems of the whole network.
+    pub problems: Vec<Problem>,
 }
 
 /// The status that a host reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Host {
     /// The host's permanent peer name.
     pub name: PeerName,
@@ -36,7 +51,6 @@ pub struct Host {
     /// The MTU of the host's networks.
     pub mtu: u16,
     /// The TCP and UDP port on which the host listens.
-    #[serde(default = "default_port")]
     pub port: u16,
     /// The host's connections.
     pub connections: Vec<Connection>,
@@ -48,11 +62,51 @@ pub struct Host {
     pub pending: Vec<Pending>,
     /// The host's warnings, one sentence each; missing connections are not included.
     pub warnings: Vec<String>,
+    /// The codes of the warnings, connections and targets.
+    pub codes: Codes,
+    /// The problems that the host sees. A host of 0.5.0 omits them when it is asked for something else.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 }
 
-/// Returns the port to assume for release 0.1.0, which does not report its port.
-const fn default_port() -> u16 {
-    DEFAULT_PORT
+impl Host {
+    /// Creates a status that only says who the host is.
+    pub fn new(name: PeerName, nickname: String, version: String, mtu: u16, port: u16) -> Self {
+        Self {
+            name,
+            nickname,
+            version,
+            time_ms: 0,
+            ahead_ms: 0,
+            mtu,
+            port,
+            connections: Vec::new(),
+            targets: Vec::new(),
+            names: String::new(),
+            pending: Vec::new(),
+            warnings: Vec::new(),
+            codes: Codes::default(),
+            problems: Vec::new(),
+        }
+    }
+
+    /// Returns the warnings, each with its diagnosis.
+    pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
+        self.codes.diagnose_warnings(&self.warnings)
+    }
+
+    /// Returns the connections that have an `info`, each with its diagnosis.
+    pub fn diagnosed_connections(&self) -> impl Iterator<Item = (&Connection, Diagnosis)> {
+        self.connections.iter().enumerate().filter_map(|(index, connection)| {
+            Some((connection, reason(&self.codes.connections, index, &connection.info)?))
+        })
+    }
+
+    /// Returns the targets that have an `info`, each with its diagnosis.
+    pub fn diagnosed_targets(&self) -> impl Iterator<Item = (&TargetStatus, Diagnosis)> {
+        let targets = self.targets.iter().enumerate();
+        targets.filter_map(|(index, target)| Some((target, reason(&self.codes.targets, index, &target.info)?)))
+    }
 }
 
 /// A known host that did not answer.

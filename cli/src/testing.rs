@@ -58,32 +58,22 @@ pub(crate) fn fresh() -> Report {
         macs: Vec::new(),
         drops: Default::default(),
     };
-    Report {
-        version: "0.1.0".to_owned(),
-        router,
-        ipam: None,
-        pools: Vec::new(),
+    let network = Network {
+        key: weft_wire::NetworkKey::Default,
+        number: 0,
+        bridge: "weft".to_owned(),
+        mtu: 1376,
+        fast: false,
         dns: None,
-        networks: Vec::new(),
-        network: Network {
-            key: weft_wire::NetworkKey::Default,
-            number: 0,
-            bridge: "weft".to_owned(),
-            mtu: 1376,
-            fast: false,
-            dns: None,
-            domain: None,
-            default_subnet: None,
-            default_subnet6: None,
-            pool: None,
-            gateways: Vec::new(),
-        },
-        copied_state: None,
-        policies: 0,
-        unlabelled: Vec::new(),
-        kubernetes: None,
-        warnings: vec!["the state cannot be written".to_owned()],
-    }
+        domain: None,
+        default_subnet: None,
+        default_subnet6: None,
+        pool: None,
+        gateways: Vec::new(),
+    };
+    let mut report = Report::new("0.1.0".to_owned(), router, network);
+    report.warnings = vec!["the state cannot be written".to_owned()];
+    report
 }
 
 /// Returns the report of a router with peers, containers and a fault of each kind.

@@ -22,7 +22,6 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
-use weft_api::codes::WithCodes;
 use weft_desired::Part;
 use weft_desired::Tracker;
 use weft_peer::{HostWarning, Input, Now, Peer};
@@ -330,7 +329,7 @@ impl Daemon {
     }
 
     /// Returns the status report of the peer and its host.
-    pub(crate) fn report(&mut self, now: Now) -> WithCodes<Report> {
+    pub(crate) fn report(&mut self, now: Now) -> Report {
         let mut report = self.peer.report(now);
         let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
         report.router.drops = drops.map(|(reason, count)| (reason.label().to_owned(), count)).collect();

@@ -7,13 +7,13 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::ContainersWithNodes;
 use weft_api::discovery::Listing;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::ContainerTraffic;
 use weft_api::paths::HostPaths;
 use weft_api::routes;
+use weft_api::survey::Survey;
 use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, Situation, SurveyDetails};
 use weft_wire::PeerName;
 
@@ -51,7 +51,7 @@ pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>,
 async fn run_survey(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
-) -> Result<(SurveyWithCodes, BTreeMap<PeerName, SurveyDetails>), Failure> {
+) -> Result<(Survey, BTreeMap<PeerName, SurveyDetails>), Failure> {
     match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
         ((), ReplyData::Survey(survey, details)) => Ok((survey, details)),
         ((), ReplyData::Done | ReplyData::Address(_) | ReplyData::Attached(_) | ReplyData::Findings(_)) => {
@@ -60,7 +60,7 @@ async fn run_survey(
     }
 }
 
-async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
+async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
     let (survey, _) = run_survey(&daemon, Peer::survey).await?;
     let mut survey = daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?;
     let usage = daemon.examine(Peer::situation, Situation::usage).await?;

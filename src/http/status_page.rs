@@ -28,7 +28,6 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
-use weft_api::codes::WithCodes;
 use weft_api::compose::ComposeService;
 use weft_api::directory::Container;
 use weft_api::gateway::Gateways;
@@ -36,7 +35,7 @@ use weft_api::monitoring::{ContainerTraffic, Event};
 use weft_api::policy::{NAMESPACE_LABEL, Policies, Source};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::service::ServiceStatuses;
-use weft_api::{Report, report, routes};
+use weft_api::{Report, routes};
 use weft_peer::Failure;
 use weft_wire::PeerName;
 
@@ -75,7 +74,7 @@ pub(crate) async fn html_page() -> Response {
 #[derive(Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
-    report: WithCodes<Report>,
+    report: Report,
     containers: Vec<Container>,
     #[serde(flatten)]
     services: ServiceStatuses,
@@ -114,7 +113,7 @@ impl Overview {
     /// Builds the overview, which anybody on the host may read. It omits the policies' rules, and the labels that
     /// nothing selects by, since other programs keep secrets in labels.
     pub(crate) fn new(
-        mut report: WithCodes<Report>,
+        report: Report,
         mut containers: Vec<Container>,
         services: ServiceStatuses,
         gateways: Gateways,
@@ -133,7 +132,6 @@ impl Overview {
             source: policy.source,
             selects: policy.containers.len(),
         });
-        report.value = brief(report.value);
         let roster = roster.into_iter().map(|host| RosterEntry {
             name: host.name,
             nickname: host.nickname,
@@ -143,7 +141,7 @@ impl Overview {
             remedy: host.remedy,
         });
         Self {
-            report,
+            report: brief(report),
             containers,
             services,
             gateways,
@@ -200,18 +198,21 @@ fn pod_selector_keys(part: &Value) -> Vec<&str> {
 
 /// Reduces a report to the parts that the page shows. With a thousand hosts the rest would be megabytes every few
 /// seconds.
-fn brief(report: Report) -> Report {
-    let mut router = report.router;
+fn brief(mut report: Report) -> Report {
+    let router = &mut report.router;
     if router.peers.len() > MAX_PEERS_WITH_LINKS {
         router.peers.iter_mut().for_each(|peer| peer.links.clear());
     }
-    Report {
-        router: report::Router { unicast_routes: Vec::new(), flood_routes: Vec::new(), macs: Vec::new(), ..router },
-        ipam: report.ipam.map(|ipam| report::Ipam { owners: Vec::new(), holders: Vec::new(), ..ipam }),
-        pools: Vec::new(),
-        networks: Vec::new(),
-        ..report
+    router.unicast_routes.clear();
+    router.flood_routes.clear();
+    router.macs.clear();
+    if let Some(ipam) = &mut report.ipam {
+        ipam.owners.clear();
+        ipam.holders.clear();
     }
+    report.pools.clear();
+    report.networks.clear();
+    report
 }
 
 struct Connection {

@@ -22,7 +22,7 @@ type Formats = Extension<&'static dyn Frontend>;
 pub(crate) fn pages(daemon: Handle, frontend: &'static dyn Frontend) -> Router {
     let text = |of: fn(&Report) -> Option<String>| {
         get(move |State(daemon): State<Handle>| async move {
-            let report = super::report(&daemon).await?.value;
+            let report = super::report(&daemon).await?;
             of(&report).ok_or_else(|| Refusal(Failure::missing("that part is switched off")))
         })
     };
@@ -57,7 +57,7 @@ async fn status(
     Extension(frontend): Formats,
     part: Option<Path<String>>,
 ) -> Reply<String> {
-    let report = super::report(&daemon).await?.value;
+    let report = super::report(&daemon).await?;
     let part = part.as_deref().map(String::as_str);
     let text = frontend.weave_status(&report, part);
     text.ok_or_else(|| Failure::missing(format!("the status has no part {}", part.unwrap_or_default())).into())
@@ -78,13 +78,13 @@ async fn report(
         let refusal = Failure::bad("this port fills in no templates");
         return Err(refusal.hint("use `weave report -f`, or read the JSON").into());
     }
-    let report = super::report(&daemon).await?.value;
+    let report = super::report(&daemon).await?;
     Ok(Json(frontend.weave_report(&report)))
 }
 
 /// Succeeds once the range is divided. Unlike Weave Net's, it does not bring that about.
 async fn ring(State(daemon): State<Handle>) -> Reply<()> {
-    let report = super::report(&daemon).await?.value;
+    let report = super::report(&daemon).await?;
     let ipam = report.ipam.ok_or_else(|| Failure::missing("that part is switched off"))?;
     if ipam.owners.is_empty() {
         let refusal = Failure::unavailable("the range is not divided yet");
@@ -94,7 +94,7 @@ async fn ring(State(daemon): State<Handle>) -> Reply<()> {
 }
 
 async fn owned(State(daemon): State<Handle>, Extension(frontend): Formats) -> Reply<Json<Value>> {
-    let holders = frontend.weave_addresses(&super::report(&daemon).await?.value, None);
+    let holders = frontend.weave_addresses(&super::report(&daemon).await?, None);
     let owned: Vec<_> = holders.into_iter().map(|(id, cidrs)| json!({ "containerid": id, "addrs": cidrs })).collect();
     Ok(Json(json!({ "owned": owned })))
 }
@@ -104,7 +104,7 @@ async fn in_default_subnet(
     Extension(frontend): Formats,
     Path(id): Path<String>,
 ) -> Reply<String> {
-    let report = super::report(&daemon).await?.value;
+    let report = super::report(&daemon).await?;
     Ok(addresses(frontend, &report, &id, report.network.default_subnet))
 }
 
@@ -114,7 +114,7 @@ async fn in_subnet(
     Path((id, addr, prefix)): Path<(String, IpAddr, u8)>,
 ) -> Reply<String> {
     let subnet = Cidr::new(addr, prefix).map_err(|error| Failure::bad(error.to_string()))?;
-    Ok(addresses(frontend, &super::report(&daemon).await?.value, &id, Some(subnet)))
+    Ok(addresses(frontend, &super::report(&daemon).await?, &id, Some(subnet)))
 }
 
 /// Returns a container's addresses in a subnet, separated by spaces.

@@ -18,7 +18,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
-use weft_api::codes::WithCodes;
 use weft_api::gateway::GatewayInfo;
 use weft_api::monitoring::ContainerTraffic;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
@@ -77,11 +76,11 @@ pub(crate) struct Deployed {
 }
 
 /// Renders all metrics as OpenMetrics text.
-pub(crate) fn render(report: &WithCodes<Report>, counts: &Counts<'_>, deployed: &Deployed) -> String {
+pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) -> String {
     let mut page = Page::new("weft");
     page.gauges("build_info", "The router's version", "version", [(&report.version, 1)]);
     objects(&mut page, report, deployed);
-    activity::problems(&mut page, report.problems.as_deref().unwrap_or_default());
+    activity::problems(&mut page, &report.problems);
     activity::traffic(&mut page, &deployed.traffic);
     neighbours(&mut page, report, &counts.traffic);
     mesh(&mut page, report, counts.terminations);

@@ -1,26 +1,14 @@
-//! Calls that diagnose the network: the status with its codes, the list of containers, and the probe of a container.
+//! Calls that diagnose the network: events and traffic, the list of containers, and the probe of a container.
 
 use hyper::Method;
 
 use super::{Called, Client};
-use crate::codes::{SurveyWithCodes, WithCodes};
 use crate::directory::{Containers, ContainersWithNodes};
 use crate::inspection::{Inspect, Inspection};
 use crate::monitoring::{ContainerTraffic, Event};
-use crate::{Report, routes};
+use crate::routes;
 
 impl Client {
-    /// Returns the router's full status report, with the codes of its reasons and warnings.
-    pub async fn status_with_codes(&self) -> Called<WithCodes<Report>> {
-        self.get(routes::STATUS).await
-    }
-
-    /// Collects the status of every host, with the codes of its reasons and warnings. Takes a few seconds if a host
-    /// does not answer.
-    pub async fn survey_with_codes(&self) -> Called<SurveyWithCodes> {
-        self.get(routes::SURVEY).await
-    }
-
     /// Returns the events that follow the one with this number; 0 for all.
     pub async fn events(&self, after: u64) -> Called<Vec<Event>> {
         self.get(&routes::events(after)).await

@@ -4,47 +4,44 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Declares [`Code`]. The `frozen` codes are those of [`Code::ALL`], whose length is part of its released type.
+/// Declares [`Code`]. The manual promises that a diagnosis has a `sub` code as its `subcode`, and a `main` one as its
+/// `code`.
 macro_rules! codes {
     (
-        frozen { $($(#[$frozen_doc:meta])* $Frozen:ident = $frozen_label:literal,)+ }
-        later { $($(#[$later_doc:meta])* $Later:ident = $later_label:literal,)+ }
+        main { $($(#[$main_doc:meta])* $Main:ident = $main_label:literal,)+ }
+        sub { $($(#[$sub_doc:meta])* $Sub:ident = $sub_label:literal,)+ }
     ) => {
         /// A kind of reason for a connection's state, of warning, or of problem.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         #[non_exhaustive]
         pub enum Code {
-            $($(#[$frozen_doc])* $Frozen,)+
-            $($(#[$later_doc])* $Later,)+
-            /// A code of a later release, or a text of release 0.2.0 that no command has to recognize.
+            $($(#[$main_doc])* $Main,)+
+            $($(#[$sub_doc])* $Sub,)+
+            /// A code of a later release, or a subcode that refines no other code.
             #[serde(other)]
             Other,
         }
 
         impl Code {
-            /// The codes of release 0.4.0.
-            #[deprecated(since = "0.5.0", note = "`Code::all()` has the later codes too")]
-            pub const ALL: [Self; 89] = [$(Self::$Frozen,)+ Self::Other];
-
             /// Returns all codes.
             pub const fn all() -> &'static [Self] {
-                &[$(Self::$Frozen,)+ $(Self::$Later,)+ Self::Other]
+                &[$(Self::$Main,)+ $(Self::$Sub,)+ Self::Other]
             }
 
             /// Returns the code's name, as JSON has it.
             pub const fn label(self) -> &'static str {
                 match self {
-                    $(Self::$Frozen => $frozen_label,)+
-                    $(Self::$Later => $later_label,)+
+                    $(Self::$Main => $main_label,)+
+                    $(Self::$Sub => $sub_label,)+
                     Self::Other => "other",
                 }
             }
 
-            /// Returns the code that clients of release 0.4.0 get for this one.
-            pub(super) const fn nearest_frozen(self) -> Self {
+            /// Returns the main code that stands in for this one.
+            pub(super) const fn nearest_main(self) -> Self {
                 match self {
-                    $(Self::$Frozen)|+ => self,
+                    $(Self::$Main)|+ => self,
                     Self::RangeFull | Self::RangeStranded | Self::NoShare => Self::Limit,
                     Self::ProjectDiffers => Self::RangeDiffers,
                     _ => Self::Other,
@@ -73,7 +70,7 @@ impl fmt::Display for Code {
 }
 
 codes! {
-    frozen {
+    main {
         /// The target's name has no address, or cannot be resolved.
         Unresolved = "unresolved",
         /// Nothing listens at the address.
@@ -253,7 +250,7 @@ codes! {
         /// This host or one of its containers does not reach services.
         ServicesUnreached = "services_unreached",
     }
-    later {
+    sub {
         /// A container waits for an address.
         AddressAwaited = "address_awaited",
         /// Nine in ten addresses of a subnet are in use.

@@ -1,125 +1,14 @@
 //! The codes of reasons and warnings, by which programs tell them apart. The texts are for people and may be reworded.
 //!
-//! The structs of the report and the survey are released and cannot gain fields, so [`WithCodes`] adds the key `codes`
-//! beside theirs. Routers of release 0.2.0 send no codes, and `classify` is the only function that reads their texts.
+//! A [`Report`](crate::Report) and each [`Host`](crate::survey::Host) of a survey have [`Codes`] beside their texts.
 
 mod code;
-
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
 
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 pub use self::code::Code;
-use crate::Report;
-use crate::monitoring::{Load, Problem, Subject};
-use crate::report::{Connection, OPEN_WARNING, TargetStatus};
-use crate::survey::{Host, Silent, Survey};
-
-/// A [`Report`] or a [`Host`] with the codes of its texts. As JSON it has one more key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct WithCodes<T> {
-    /// The report or host.
-    #[serde(flatten)]
-    pub value: T,
-    /// The codes of the value's texts; `None` from a router of release 0.2.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub codes: Option<Codes>,
-    /// The problems that the host sees, from release 0.4.0 on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<Problem>>,
-}
-
-impl<T> WithCodes<T> {
-    /// Adds codes to a report or host.
-    pub fn new(value: T, codes: Codes) -> Self {
-        Self { value, codes: Some(codes), problems: None }
-    }
-
-    fn warning(&self, index: usize, text: &str) -> Diagnosis {
-        let sent = self.codes.as_ref().and_then(|codes| codes.warnings.get(index).cloned());
-        sent.unwrap_or_else(|| classify(text))
-    }
-}
-
-impl WithCodes<Report> {
-    /// Returns the report's warnings, each with its diagnosis.
-    pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
-        self.warnings.iter().enumerate().map(|(index, text)| (text.as_str(), self.warning(index, text)))
-    }
-}
-
-impl WithCodes<Host> {
-    /// Returns the host's warnings, each with its diagnosis.
-    pub fn diagnosed_warnings(&self) -> impl Iterator<Item = (&str, Diagnosis)> {
-        self.warnings.iter().enumerate().map(|(index, text)| (text.as_str(), self.warning(index, text)))
-    }
-
-    /// Returns the connections that have an `info`, each with its diagnosis.
-    pub fn diagnosed_connections(&self) -> impl Iterator<Item = (&Connection, Diagnosis)> {
-        let sent = self.codes.as_ref().map(|codes| codes.connections.as_slice());
-        let connections = self.connections.iter().enumerate();
-        connections.filter_map(move |(index, connection)| Some((connection, reason(sent, index, &connection.info)?)))
-    }
-
-    /// Returns the targets that have an `info`, each with its diagnosis.
-    pub fn diagnosed_targets(&self) -> impl Iterator<Item = (&TargetStatus, Diagnosis)> {
-        let sent = self.codes.as_ref().map(|codes| codes.targets.as_slice());
-        let targets = self.targets.iter().enumerate();
-        targets.filter_map(move |(index, target)| Some((target, reason(sent, index, &target.info)?)))
-    }
-}
-
-impl<T> From<T> for WithCodes<T> {
-    fn from(value: T) -> Self {
-        Self { value, codes: None, problems: None }
-    }
-}
-
-impl<T> Deref for WithCodes<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.value
-    }
-}
-
-impl<T> DerefMut for WithCodes<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.value
-    }
-}
-
-/// A [`Survey`] with the codes of its hosts.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct SurveyWithCodes {
-    /// The hosts that answered, starting with the one that asked.
-    pub hosts: Vec<WithCodes<Host>>,
-    /// Known hosts that did not answer.
-    pub silent: Vec<Silent>,
-    /// The advice on how to end each host of the roster that is down.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub remedies: BTreeMap<PeerName, String>,
-    /// The addresses at which each silent host is tried.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub addresses: BTreeMap<PeerName, Vec<SocketAddr>>,
-    /// The findings that may be intended, and so are no problems.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub notes: Vec<Problem>,
-    /// The problems of the whole network, from release 0.4.0 on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<Problem>>,
-}
-
-impl From<Survey> for SurveyWithCodes {
-    fn from(Survey { hosts, silent }: Survey) -> Self {
-        Self { hosts: hosts.into_iter().map(WithCodes::from).collect(), silent, ..Self::default() }
-    }
-}
+use crate::monitoring::{Load, Subject};
 
 /// The diagnoses of one host. Each list has the order and the length of the list that it describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,12 +21,22 @@ pub struct Codes {
     pub connections: Vec<Option<Diagnosis>>,
     /// The diagnosis of each target's status; `None` where its `info` is empty.
     pub targets: Vec<Option<Diagnosis>>,
-    /// A checksum of the host's policies, services and gateways, in a survey from release 0.4.0 on.
+    /// A checksum of the host's policies, services and gateways, in a survey.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<String>,
-    /// The host's traffic, in a survey from release 0.4.0 on.
+    /// The host's traffic, in a survey.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
+}
+
+impl Codes {
+    /// Pairs the texts of warnings with their diagnoses. A text without one has the code [`Code::Other`].
+    pub(crate) fn diagnose_warnings<'a>(&'a self, texts: &'a [String]) -> impl Iterator<Item = (&'a str, Diagnosis)> {
+        texts.iter().enumerate().map(|(index, text)| {
+            let diagnosis = self.warnings.get(index).cloned();
+            (text.as_str(), diagnosis.unwrap_or_else(|| Code::Other.into()))
+        })
+    }
 }
 
 /// The machine-readable form of a warning, or of the reason for a connection's state.
@@ -149,10 +48,10 @@ pub struct Diagnosis {
     /// The other host, for the codes that mention one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// The name of the exact code, if `code` stands in for one that release 0.4.0 lacks.
+    /// The name of the exact code, if that is a subcode, for which `code` stands in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subcode: Option<String>,
-    /// What a warning is about, from release 0.5.0 on.
+    /// What a warning is about. The reason for a connection's state has no subject.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Subject>,
     /// The host whose absence explains the warning.
@@ -184,52 +83,27 @@ impl Diagnosis {
 
 impl From<Code> for Diagnosis {
     fn from(exact: Code) -> Self {
-        let code = exact.nearest_frozen();
+        let code = exact.nearest_main();
         let subcode = (code != exact).then(|| exact.label().to_owned());
         Self { code, host: None, subcode, subject: None, caused_by: None }
     }
 }
 
 /// Returns the diagnosis of the connection or target at `index`, or `None` if its `info` is empty.
-fn reason(sent: Option<&[Option<Diagnosis>]>, index: usize, info: &str) -> Option<Diagnosis> {
+pub(crate) fn reason(diagnoses: &[Option<Diagnosis>], index: usize, info: &str) -> Option<Diagnosis> {
     if info.is_empty() {
         return None;
     }
-    let diagnosis = sent.and_then(|diagnoses| diagnoses.get(index)?.clone());
-    Some(diagnosis.unwrap_or_else(|| classify(info)))
-}
-
-/// Derives a diagnosis from a text of release 0.2.0, which sends no codes. Only texts that a command acts on are
-/// recognized. The strings are those of that release, and must never change.
-fn classify(text: &str) -> Diagnosis {
-    if let Some(via) = text.strip_prefix("control over ") {
-        return Diagnosis::about(Code::Relayed, via);
-    }
-    let code = if text == OPEN_WARNING {
-        Code::NoPassword
-    } else if text.starts_with("the state found at the start is another host's") {
-        Code::StateCopied
-    } else if text.starts_with("the state cannot be written") {
-        Code::StateUnwritable
-    } else if text.contains(" has MTU ") {
-        Code::MtuDiffers
-    } else if text.contains("not needed any more") {
-        Code::Unneeded
-    } else if text.contains("connection limit reached") {
-        Code::Limit
-    } else if text.starts_with("waiting for a UDP heartbeat") {
-        Code::AwaitingHeartbeat
-    } else {
-        Code::Other
-    };
-    Diagnosis::from(code)
+    let diagnosis = diagnoses.get(index).cloned().flatten();
+    Some(diagnosis.unwrap_or_else(|| Code::Other.into()))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
+    use crate::survey::Host;
 
     #[test]
     fn every_code_is_documented_under_its_name_in_json() {
@@ -241,49 +115,24 @@ mod tests {
     }
 
     #[test]
-    #[expect(deprecated, reason = "the list is what old clients know")]
-    fn every_code_travels_as_one_that_old_clients_know() {
+    fn a_subcode_travels_beside_a_main_code() {
         for code in Code::all() {
             let diagnosis = Diagnosis::from(*code);
-            assert!(Code::ALL.contains(&diagnosis.code) && diagnosis.exact() == *code, "{code}");
+            assert_eq!(diagnosis.exact(), *code);
+            assert_eq!(Diagnosis::from(diagnosis.code).subcode, None, "{code}");
         }
         assert_eq!(json!(Diagnosis::from(Code::RangeFull)), json!({ "code": "limit", "subcode": "range_full" }));
     }
 
     #[test]
-    fn a_sent_code_takes_precedence_over_the_warnings_text() {
-        let mut sent = host(&[OPEN_WARNING, "new"]);
-        sent["codes"] =
-            json!({ "warnings": [{ "code": "host_down", "host": "h2" }, { "code": "of_a_later_release" }] });
-        assert_eq!(diagnoses(sent), [Diagnosis::about(Code::HostDown, "h2"), Code::Other.into()]);
-    }
-
-    #[test]
-    fn the_texts_of_a_router_without_codes_are_classified() {
-        let sent = host(&[OPEN_WARNING, "02:00:00:00:00:02 (h2) has MTU 1300 and we have 1376", "the disk is full"]);
-        assert_eq!(diagnoses(sent), [Code::NoPassword, Code::MtuDiffers, Code::Other].map(Diagnosis::from));
-        assert_eq!(classify("control over h3"), Diagnosis::about(Code::Relayed, "h3"));
-        assert_eq!(classify("connection limit reached (peer says: full)").code, Code::Limit);
-    }
-
-    #[test]
-    fn a_client_that_knows_no_codes_can_still_parse_a_host_with_codes() {
-        let plain: Host = serde_json::from_value(host(&["the disk is full"])).unwrap();
-        let codes = Codes { warnings: vec![Code::StateUnwritable.into()], ..Codes::default() };
-        let sent = json!(WithCodes::new(plain.clone(), codes));
-        assert_eq!(sent["codes"]["warnings"], json!([{ "code": "state_unwritable" }]));
-        assert_eq!(serde_json::from_value::<Host>(sent).unwrap(), plain);
-    }
-
-    fn host(warnings: &[&str]) -> Value {
-        json!({
-            "name": "02:00:00:00:00:01", "nickname": "h1", "version": "0.2.0", "time_ms": 0, "mtu": 1376,
-            "connections": [], "targets": [], "names": "", "pending": [], "warnings": warnings,
-        })
-    }
-
-    fn diagnoses(sent: Value) -> Vec<Diagnosis> {
-        let host: WithCodes<Host> = serde_json::from_value(sent).unwrap();
-        host.diagnosed_warnings().map(|(_, diagnosis)| diagnosis).collect()
+    fn a_warning_with_an_unknown_code_or_none_is_kept_as_other() {
+        let host: Host = serde_json::from_value(json!({
+            "name": "02:00:00:00:00:01", "nickname": "h1", "version": "0.5.0", "time_ms": 0, "mtu": 1376, "port": 6783,
+            "connections": [], "targets": [], "names": "", "pending": [], "warnings": ["a", "b", "c"],
+            "codes": { "warnings": [{ "code": "host_down", "host": "h2" }, { "code": "of_a_later_release" }] },
+        }))
+        .unwrap();
+        let diagnoses: Vec<_> = host.diagnosed_warnings().map(|(_, diagnosis)| diagnosis).collect();
+        assert_eq!(diagnoses, [Diagnosis::about(Code::HostDown, "h2"), Code::Other.into(), Code::Other.into()]);
     }
 }

@@ -153,7 +153,7 @@ async fn add(caller: &mut Caller, host: &str) -> CommandResult {
 
 /// Prints the router's warnings about hosts that do not enforce scopes, and containers outside their host's scope.
 pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> CommandResult {
-    let report = caller.client.status_with_codes().await?;
+    let report = caller.client.status().await?;
     for (text, diagnosis) in report.diagnosed_warnings() {
         if matches!(diagnosis.code, Code::ScopeNotEnforced | Code::OutsideScope) {
             caller.output.note(text);

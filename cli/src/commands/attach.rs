@@ -359,7 +359,7 @@ pub(crate) async fn with_wait_notice<T>(
 
 /// Prints what an address request is waiting for.
 async fn print_wait_reason(caller: &mut Caller, id: Option<&ContainerId>) {
-    let Ok(report) = caller.client.status_with_codes().await else {
+    let Ok(report) = caller.client.status().await else {
         return;
     };
     let mut reasons: Vec<String> = report

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use serde::Serialize;
-use weft_api::codes::SurveyWithCodes;
 use weft_api::monitoring::Problem;
 use weft_api::report::ConnectionState;
-use weft_peer::{find_problems, settling_time};
+use weft_api::survey::Survey;
+use weft_peer::settling_time;
 use weft_settings::parse::{duration, peer_name};
 
 use crate::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
@@ -86,7 +86,7 @@ fn has_settled(problem: &Problem, watched_for: Duration) -> bool {
 
 /// Prints this host's warnings.
 async fn local(caller: &mut Caller) -> CommandResult {
-    let report = caller.client.status_with_codes().await?;
+    let report = caller.client.status().await?;
     let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| !diagnosis.exact().is_note());
     let warnings: Vec<String> = warnings.map(|(text, _)| text.to_owned()).collect();
     caller.show(&warnings, |warnings| lines(warnings))?;
@@ -94,7 +94,7 @@ async fn local(caller: &mut Caller) -> CommandResult {
 }
 
 async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<CheckResult> {
-    let survey = caller.client.survey_with_codes().await?;
+    let survey = caller.client.survey().await?;
     let Some(host) = &args.host else {
         return Ok(CheckResult::new(survey));
     };
@@ -119,7 +119,7 @@ pub(super) struct CheckResult {
 
 impl CheckResult {
     /// Summarises a survey.
-    pub(super) fn new(mut survey: SurveyWithCodes) -> Self {
+    pub(super) fn new(survey: Survey) -> Self {
         let answered: BTreeSet<_> = survey.hosts.iter().map(|host| host.name).collect();
         let mut versions = BTreeMap::new();
         let mut links = BTreeSet::new();
@@ -130,12 +130,11 @@ impl CheckResult {
             let peers = established.filter_map(|connection| connection.peer).filter(|peer| answered.contains(peer));
             links.extend(peers.map(|peer| (peer.min(host.name), peer.max(host.name))));
         }
-        let findings = survey.problems.take().unwrap_or_else(|| find_problems(&survey));
-        Self { hosts: survey.hosts.len(), links: links.len(), versions, findings, notes: survey.notes }
+        Self { hosts: survey.hosts.len(), links: links.len(), versions, findings: survey.problems, notes: survey.notes }
     }
 
     /// Analyses a survey and keeps the findings for one host, given by nickname or peer name; none if there is no such host.
-    pub(super) fn about(survey: SurveyWithCodes, host: &str) -> Option<Self> {
+    pub(super) fn about(survey: Survey, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
         let name = peer_name(host).ok();
@@ -184,14 +183,18 @@ const MAX_RECHECKS: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use weft_api::survey::{Silence, Silent, Survey};
+    use weft_api::survey::{Silence, Silent};
+    use weft_peer::find_problems;
 
     use super::*;
     use crate::testing::peer;
 
-    fn survey() -> SurveyWithCodes {
+    fn survey() -> Survey {
         let silent = [8, 9].map(|n| Silent { name: peer(n), nickname: format!("host{n}"), why: Silence::Unreachable });
-        Survey { hosts: Vec::new(), silent: silent.into() }.into()
+        let mut survey = Survey::default();
+        survey.silent = silent.into();
+        survey.problems = find_problems(&survey);
+        survey
     }
 
     #[test]

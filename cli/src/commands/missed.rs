@@ -95,7 +95,7 @@ impl MissedHosts {
 
     /// Warns of the hosts that may ignore changes of `what` that this host signs: they lack a capability or a network key.
     pub(super) async fn note_unable(caller: &mut Caller, what: &str) {
-        let Ok(report) = caller.client.status_with_codes().await else {
+        let Ok(report) = caller.client.status().await else {
             return;
         };
         for (text, _) in report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code == Code::Version) {

@@ -32,7 +32,7 @@ pub enum StatusPart {
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> CommandResult {
-    let report = caller.client.status_with_codes().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
+    let report = caller.client.status().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
     let router = &report.router;
     let output = &mut caller.output;
     let shown = match part {

@@ -1,7 +1,6 @@
 //! The text of `weft status` on a terminal: problems first, then the hosts, then this host's counts.
 
 use weft_api::Report;
-use weft_api::codes::WithCodes;
 use weft_api::monitoring::Problem;
 use weft_peer::utc;
 
@@ -9,13 +8,13 @@ use super::container_count;
 use crate::output::{Paint, count, joined, lines};
 
 /// Formats the status around `hosts`, a table with one line for each host.
-pub(crate) fn overview(report: &WithCodes<Report>, hosts: &str, paint: Paint) -> String {
-    let problems = problems(report);
+pub(crate) fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
+    let problems = &report.problems;
     let verdict = if problems.is_empty() {
         paint.good("This host sees no problems.") + "\n"
     } else {
         let heading = paint.bad(&format!("{}:", count(problems.len(), "problem")));
-        format!("{heading}\n{}", lines(problems.iter().map(|problem| format!("  * {problem}"))))
+        format!("{heading}\n{}", lines(problems.iter().map(list_item)))
     };
     let notes = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.exact().is_note());
     let notes = lines(notes.map(|(text, _)| format!("Note: {text}")));
@@ -27,14 +26,8 @@ pub(crate) fn since(problem: &Problem) -> String {
     problem.since.map(|since| format!(", since {}", utc(since))).unwrap_or_default()
 }
 
-fn problems(report: &WithCodes<Report>) -> Vec<String> {
-    match &report.problems {
-        Some(all) => {
-            all.iter().map(|found| format!("{}{}: {}", found.hosts.join(", "), since(found), found.problem)).collect()
-        }
-        // The router is of an earlier release.
-        None => report.warnings.clone(),
-    }
+fn list_item(found: &Problem) -> String {
+    format!("  * {}{}: {}", found.hosts.join(", "), since(found), found.problem)
 }
 
 fn counts(report: &Report) -> String {
@@ -57,28 +50,28 @@ fn counts(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
-    use weft_api::codes::{Code, Codes};
+    use weft_api::codes::Code;
 
     use super::*;
     use crate::testing::{assert_snapshot, busy, fresh};
 
     #[test]
     fn problems_come_before_the_hosts_and_the_counts() {
-        assert_snapshot("status-terminal.txt", &overview(&busy().into(), "THE HOSTS\n", Paint::Plain));
+        assert_snapshot("status-terminal.txt", &overview(&busy(), "THE HOSTS\n", Paint::Plain));
     }
 
     #[test]
     fn a_waiting_host_is_a_note_and_no_problem() {
-        let mut codes = Codes::default();
-        codes.warnings = vec![Code::HostWaiting.into()];
-        let mut report = WithCodes::new(Report { warnings: vec!["h2 is waiting".to_owned()], ..fresh() }, codes);
-        report.problems = Some(Vec::new());
+        let mut report = fresh();
+        report.warnings = vec!["h2 is waiting".to_owned()];
+        report.codes.warnings = vec![Code::HostWaiting.into()];
         assert!(overview(&report, "", Paint::Plain).starts_with("This host sees no problems.\nNote: h2 is waiting\n"));
     }
 
     #[test]
     fn a_healthy_host_says_so_in_its_first_line() {
-        let report = Report { warnings: Vec::new(), ..fresh() };
-        assert!(overview(&report.into(), "", Paint::Plain).starts_with("This host sees no problems.\n"));
+        let mut report = fresh();
+        report.warnings.clear();
+        assert!(overview(&report, "", Paint::Plain).starts_with("This host sees no problems.\n"));
     }
 }

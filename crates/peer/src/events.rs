@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
 use weft_api::Cidr;
-use weft_api::codes::WithCodes;
 use weft_api::survey::Host;
 use weft_desired::Report;
 use weft_gossip::{Entry, Kind, PeerInfo};
@@ -632,12 +631,12 @@ impl Peer {
     }
 
     /// Returns this host's description for a survey, from the cache if that is fresh.
-    pub(crate) fn describe(&mut self, now: Now) -> WithCodes<Host> {
+    pub(crate) fn describe(&mut self, now: Now) -> Host {
         if let Some(cached) = self.surveys.cached_description(now) {
             return cached;
         }
         let mut host = self.status().describe(now);
-        host.problems = Some(self.problems(now).into_iter().take(MAX_DATED_PROBLEMS).collect());
+        host.problems = self.problems(now).into_iter().take(MAX_DATED_PROBLEMS).collect();
         self.surveys.cache_description(host, now)
     }
 

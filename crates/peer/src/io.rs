@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Container;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::Load;
+use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::policy::Labels;
 use weft_desired::{Placement, Report};
@@ -189,7 +189,7 @@ pub enum ReplyData {
     /// The addresses and names that an attach has given a container.
     Attached(AttachResult),
     /// The description of each host, and the further details that the other hosts sent.
-    Survey(SurveyWithCodes, BTreeMap<PeerName, SurveyDetails>),
+    Survey(Survey, BTreeMap<PeerName, SurveyDetails>),
     /// The findings of a wait; its [`crate::Goal`] says what they mean.
     Findings(Vec<String>),
 }

@@ -91,7 +91,7 @@ pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
-pub use self::problems::{find_problems, id_of_silence, settling_time};
+pub use self::problems::{find_problems, settling_time};
 pub use self::project_faults::{ProjectFault, project_faults};
 pub use self::review::LastRun;
 use self::services::Services;

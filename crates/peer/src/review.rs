@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use weft_api::Report;
-use weft_api::codes::{Code, Diagnosis, SurveyWithCodes, WithCodes};
+use weft_api::codes::{Code, Diagnosis};
 use weft_api::monitoring::{Event, Problem, SubjectKind};
+use weft_api::survey::Survey;
 
 use crate::journal::{EventKind, has_lasted};
 use crate::problems::{find_problems, id, id_of_silence, notes, settling_time};
@@ -38,7 +39,7 @@ impl Peer {
     }
 
     /// Returns the status report with this host's lasting problems, each of which is also among its warnings.
-    pub fn report(&mut self, now: Now) -> WithCodes<Report> {
+    pub fn report(&mut self, now: Now) -> Report {
         let (problems, passing): (Vec<_>, Vec<_>) =
             self.problems(now).into_iter().partition(|problem| has_lasted(problem, settling_time(problem), now));
         let mut report = self.status().report(now);
@@ -52,15 +53,15 @@ impl Peer {
                 warnings.push((text, Diagnosis::refining(Code::Other, code.label())));
             }
         }
-        (report.value.warnings, report.codes.get_or_insert_default().warnings) = warnings.into_iter().unzip();
-        report.problems = Some(problems);
+        (report.warnings, report.codes.warnings) = warnings.into_iter().unzip();
+        report.problems = problems;
         report
     }
 
     /// Adds the problems of the whole network to a survey, each dated by the first host that has seen it.
-    pub fn judge(&mut self, mut survey: SurveyWithCodes, now: Now) -> SurveyWithCodes {
+    pub fn judge(&mut self, mut survey: Survey, now: Now) -> Survey {
         let mut problems = self.find_problems(&mut survey, now);
-        let mut seen: Vec<_> = survey.hosts.iter().flat_map(|host| host.problems.iter().flatten()).collect();
+        let mut seen: Vec<_> = survey.hosts.iter().flat_map(|host| &host.problems).collect();
         seen.sort_by_key(|problem| Reverse(problem.since));
         let mut onsets = std::mem::take(&mut self.upkeep.surveyed_onsets);
         onsets.extend(seen.into_iter().filter_map(|problem| Some((problem.id.clone(), problem.since?))));
@@ -69,7 +70,7 @@ impl Peer {
             problem.since = Some(since);
             self.upkeep.surveyed_onsets.insert(problem.id.clone(), since);
         }
-        survey.problems = Some(problems);
+        survey.problems = problems;
         survey.notes.extend(notes(&survey.hosts));
         survey
     }
@@ -112,7 +113,7 @@ impl Peer {
     }
 
     /// Finds a survey's problems, with what the roster says of the hosts that are down.
-    fn find_problems(&self, survey: &mut SurveyWithCodes, now: Now) -> Vec<Problem> {
+    fn find_problems(&self, survey: &mut Survey, now: Now) -> Vec<Problem> {
         let mut down_since = BTreeMap::new();
         for host in self.status().trust_report().roster(now).hosts {
             survey.remedies.extend(host.remedy.map(|remedy| (host.name, remedy)));

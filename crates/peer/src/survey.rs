@@ -12,9 +12,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::debug;
-use weft_api::codes::{SurveyWithCodes, WithCodes};
 use weft_api::inspection::Inspect;
-use weft_api::survey::{Host, Silence, Silent};
+use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_gossip::Capability;
 use weft_router::SendError;
 use weft_wire::PeerName;
@@ -34,7 +33,7 @@ const MAX_OPEN_SURVEYS: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Surveys {
     open: BTreeMap<Ticket, OpenSurvey>,
-    description: Option<(Instant, WithCodes<Host>)>,
+    description: Option<(Instant, Host)>,
     /// The start of the window in which questions are being counted.
     window_start: Option<Instant>,
     /// The number of questions that each peer has sent in that window.
@@ -55,7 +54,7 @@ pub(crate) enum Topic {
 #[derive(Debug, Serialize, Deserialize)]
 struct SurveyAnswer {
     #[serde(flatten)]
-    host: WithCodes<Host>,
+    host: Host,
     #[serde(flatten)]
     details: SurveyDetails,
 }
@@ -67,18 +66,18 @@ struct OpenSurvey {
     started: Instant,
     /// The hosts that have yet to answer, with their nicknames.
     awaited: BTreeMap<PeerName, String>,
-    survey: SurveyWithCodes,
+    survey: Survey,
 }
 
 impl Surveys {
     /// Returns this host's cached description, unless it has expired.
-    pub(crate) fn cached_description(&self, now: Now) -> Option<WithCodes<Host>> {
+    pub(crate) fn cached_description(&self, now: Now) -> Option<Host> {
         let (_, host) = self.description.as_ref().filter(|(at, _)| now.since(*at) < DESCRIPTION_CACHE_LIFETIME)?;
         Some(with_current_time(host.clone(), now))
     }
 
     /// Caches a new description, and returns it.
-    pub(crate) fn cache_description(&mut self, host: WithCodes<Host>, now: Now) -> WithCodes<Host> {
+    pub(crate) fn cache_description(&mut self, host: Host, now: Now) -> Host {
         self.description = Some((now.instant, host.clone()));
         with_current_time(host, now)
     }
@@ -87,7 +86,7 @@ impl Surveys {
     pub(crate) fn start(
         &mut self,
         ticket: Ticket,
-        own: WithCodes<Host>,
+        own: Host,
         hosts: BTreeSet<PeerName>,
         topic: Option<Topic>,
         mesh: &mut Mesh,
@@ -98,7 +97,7 @@ impl Surveys {
         let topic = topic.and_then(|topic| serde_json::to_vec(&topic).ok());
         let question = [header(QUESTION, ticket.0), topic.unwrap_or_default()].concat();
 
-        let mut survey = SurveyWithCodes::default();
+        let mut survey = Survey::default();
         survey.hosts.push(own);
         let mut awaited = BTreeMap::new();
         for name in hosts {
@@ -179,13 +178,7 @@ fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> 
 }
 
 /// Sends a peer this host's description and the `details` that it has asked for.
-pub(crate) fn answer(
-    requester: SurveyRequester,
-    host: WithCodes<Host>,
-    details: SurveyDetails,
-    mesh: &mut Mesh,
-    now: Now,
-) {
+pub(crate) fn answer(requester: SurveyRequester, host: Host, details: SurveyDetails, mesh: &mut Mesh, now: Now) {
     let mut answer = header(ANSWER, requester.number);
     if serde_json::to_writer(&mut answer, &SurveyAnswer { host, details }).is_ok()
         && let Err(error) = mesh.router.send(requester.peer, answer, now.instant)
@@ -207,7 +200,7 @@ pub(crate) fn notify(hosts: BTreeSet<PeerName>, kind: u8, body: &impl Serialize,
     }
 }
 
-fn with_current_time(mut host: WithCodes<Host>, now: Now) -> WithCodes<Host> {
+fn with_current_time(mut host: Host, now: Now) -> Host {
     host.time_ms = millis(now.unix);
     host
 }

@@ -10,8 +10,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_api::codes::SurveyWithCodes;
-use weft_api::survey::Silence;
+use weft_api::survey::{Silence, Survey};
 use weft_desired::gateway::Gateway;
 use weft_wire::PeerName;
 
@@ -259,7 +258,7 @@ impl Wait {
     /// Ticks off the hosts that have applied the change. Returns the findings, or `None` if the phase continues.
     fn handle_answers(
         &mut self,
-        survey: &SurveyWithCodes,
+        survey: &Survey,
         answers: &BTreeMap<PeerName, SurveyDetails>,
         status: &Status<'_>,
         waited: Duration,

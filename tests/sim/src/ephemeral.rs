@@ -93,5 +93,5 @@ fn sizes(world: &World) -> [usize; 2] {
 }
 
 fn warnings(world: &World) -> Vec<String> {
-    (0..PERMANENT).flat_map(|n| world.peers[n].up().status().report(world.now_at(n)).value.warnings).collect()
+    (0..PERMANENT).flat_map(|n| world.peers[n].up().status().report(world.now_at(n)).warnings).collect()
 }

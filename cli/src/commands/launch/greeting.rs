@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use weft_api::codes::{Code, WithCodes};
+use weft_api::codes::Code;
 use weft_api::report::{Connection, Overlay, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
@@ -38,7 +38,7 @@ pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<St
 
 /// Waits for the targets until the condition holds. One that has not named this host gets a moment more: it may have, and
 /// then dials back.
-async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) -> Called<WithCodes<Report>> {
+async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) -> Called<Report> {
     let report = wait_for_report(client, FIRST_CONNECTION_TIMEOUT, &condition).await?;
     let refusing = not_naming(&report);
     if refusing.is_empty() {
@@ -52,9 +52,8 @@ async fn wait_for_targets(client: &Client, condition: impl Fn(&Router) -> bool) 
 }
 
 /// Returns the targets that refuse this host because they have not named it.
-pub(crate) fn not_naming(report: &WithCodes<Report>) -> Vec<String> {
-    let diagnoses = report.codes.iter().flat_map(|codes| &codes.targets);
-    (report.router.targets.iter().zip(diagnoses))
+pub(crate) fn not_naming(report: &Report) -> Vec<String> {
+    (report.router.targets.iter().zip(&report.codes.targets))
         .filter(|(_, diagnosis)| diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.exact() == Code::NotNamed))
         .map(|(target, _)| target.clone())
         .collect()
@@ -81,7 +80,7 @@ fn outcome(target: &TargetStatus) -> String {
 }
 
 /// Returns the router's warnings, except those that `launch` has already printed in its own words.
-fn warnings(report: &WithCodes<Report>) -> Vec<&str> {
+fn warnings(report: &Report) -> Vec<&str> {
     report
         .diagnosed_warnings()
         .filter(|(_, diagnosis)| diagnosis.code != Code::StateCopied)
@@ -135,10 +134,10 @@ pub(crate) async fn wait_for_report(
     client: &Client,
     timeout: Duration,
     condition: impl Fn(&Router) -> bool,
-) -> Called<WithCodes<Report>> {
+) -> Called<Report> {
     let started = Instant::now();
     loop {
-        match client.status_with_codes().await {
+        match client.status().await {
             Ok(report) if condition(&report.router) => return Ok(report),
             last if started.elapsed() >= timeout => return last,
             // A router that has adopted its network's settings starts again.
@@ -252,7 +251,7 @@ mod tests {
     fn a_first_router_says_how_others_join_and_a_second_whom_it_joined() {
         let mut report = fresh();
         report.warnings = vec!["the range overlaps".to_owned()];
-        assert_eq!(warnings(&report.clone().into()), ["the range overlaps"]);
+        assert_eq!(warnings(&report), ["the range overlaps"]);
         let line = announcement(&report, false).unwrap();
         assert!(line.contains("weft invite"), "{line}");
         report.router = joined();

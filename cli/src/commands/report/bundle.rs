@@ -74,10 +74,10 @@ async fn build_bundle(client: &Client) -> String {
         let _ = writeln!(text, "==== {title}\n{}\n", body.trim_end());
     };
     add("weft", env!("CARGO_PKG_VERSION"));
-    let survey = client.survey_with_codes().await;
+    let survey = client.survey().await;
     let check = survey.as_ref().map(|survey| CheckResult::new(survey.clone()).text(Paint::Plain, true));
     add("weft check", &text_or_error(check));
-    add("weft debug report", &text_or_error(client.status_with_codes().await.map(json)));
+    add("weft debug report", &text_or_error(client.status().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));
     add("metrics", &text_or_error(client.metrics().await));
     for command in COMMANDS {

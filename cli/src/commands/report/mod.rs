@@ -43,7 +43,7 @@ pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> CommandResult 
 async fn show(caller: &mut Caller, format: Option<String>) -> CommandResult {
     // Without a template the report is JSON, which has escapes of its own.
     let client = caller.client.escaping(format.is_some());
-    let report = client.status_with_codes().await?;
+    let report = client.status().await?;
     let weave_report = weave::is_called_as_weave().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match weave_report {

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_api::codes::{Code, SurveyWithCodes};
+use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
+use weft_api::survey::Survey;
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Container, Namespaces, Policy};
 use weft_desired::service::Service;
@@ -139,7 +140,7 @@ impl Criteria {
 
 impl Usage {
     /// Returns a note for each object without containers, unless a survey has a warning about it.
-    pub fn notes(&self, survey: &SurveyWithCodes) -> Vec<Problem> {
+    pub fn notes(&self, survey: &Survey) -> Vec<Problem> {
         let warnings = survey.hosts.iter().take(1).flat_map(|host| host.diagnosed_warnings());
         let faulty: Vec<_> = warnings.filter_map(|(_, diagnosis)| diagnosis.subject).collect();
         let unused = self.unused().map(|(title, text)| (SubjectKind::Object.named(title), text));

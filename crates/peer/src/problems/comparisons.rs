@@ -33,7 +33,7 @@ pub(super) fn problems(hosts: &[&Host]) -> Vec<Problem> {
     problems.extend(minority(
         hosts,
         Code::ObjectsDiffer,
-        |host| checksum(host.codes.as_ref()?.objects.as_ref()?),
+        |host| checksum(host.codes.objects.as_ref()?),
         |_, _| {
             "other policies, services or gateways are in force there: compare `weft export`, and apply again".to_owned()
         },

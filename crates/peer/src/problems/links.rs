@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use weft_api::codes::{Code, Diagnosis, SurveyWithCodes};
+use weft_api::codes::{Code, Diagnosis};
 use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::report::{Connection, ConnectionState};
-use weft_api::survey::{Silence, Silent};
+use weft_api::survey::{Silence, Silent, Survey};
 use weft_wire::PeerName;
 
 use super::{Host, most_common, problem};
@@ -27,7 +27,7 @@ const REFUSALS: [Code; 7] = [
 /// The codes of faults that a full line can feign.
 const OF_FULL_LINES: [Code; 3] = [Code::Lossy, Code::UdpBlocked, Code::HeartbeatLost];
 
-pub(super) fn problems(hosts: &[&Host], survey: &SurveyWithCodes) -> Vec<Problem> {
+pub(super) fn problems(hosts: &[&Host], survey: &Survey) -> Vec<Problem> {
     if let [only] = hosts
         && only.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::InvalidCertificate)
     {
@@ -52,7 +52,7 @@ pub(super) fn problems(hosts: &[&Host], survey: &SurveyWithCodes) -> Vec<Problem
 }
 
 /// Describes a host that has not answered the survey. `port` is the port that the other hosts listen on.
-fn silent_host(host: &Silent, survey: &SurveyWithCodes, port: u16) -> Problem {
+fn silent_host(host: &Silent, survey: &Survey, port: u16) -> Problem {
     let name = if host.nickname.is_empty() { host.name.to_string() } else { host.nickname.clone() };
     let remedy = survey.remedies.get(&host.name).map_or_else(
         || format!("If it is permanently gone: weft host remove {name}"),
@@ -80,7 +80,7 @@ fn silent_host(host: &Silent, survey: &SurveyWithCodes, port: u16) -> Problem {
 }
 
 /// Returns a sentence about the services and gateways that miss a host, if any do.
-fn affected(host: PeerName, survey: &SurveyWithCodes) -> String {
+fn affected(host: PeerName, survey: &Survey) -> String {
     let warnings = survey.hosts.iter().flat_map(|host| host.diagnosed_warnings());
     let caused = warnings.filter(|(_, diagnosis)| diagnosis.caused_by == Some(host));
     let objects: BTreeSet<String> = caused.filter_map(|(_, diagnosis)| Some(diagnosis.subject?.name)).collect();
@@ -91,7 +91,7 @@ fn affected(host: PeerName, survey: &SurveyWithCodes) -> String {
 }
 
 /// Returns a sentence about the addresses at which a host is tried, if any are known.
-fn tried_addresses(host: PeerName, survey: &SurveyWithCodes) -> String {
+fn tried_addresses(host: PeerName, survey: &Survey) -> String {
     let addresses: Vec<_> = survey.addresses.get(&host).into_iter().flatten().map(|at| at.ip().to_string()).collect();
     if addresses.is_empty() {
         return String::new();
@@ -101,7 +101,7 @@ fn tried_addresses(host: PeerName, survey: &SurveyWithCodes) -> String {
 
 /// Names the load of the busiest of these hosts as the first of two causes, if it could fill a line.
 fn full_line<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Option<String> {
-    let loads = hosts.into_iter().filter_map(|host| Some((&host.nickname, host.codes.as_ref()?.load?)));
+    let loads = hosts.into_iter().filter_map(|host| Some((&host.nickname, host.codes.load?)));
     let (host, load) = loads.max_by_key(|(_, load)| load.mbits).filter(|(_, load)| load.mbits > 0)?;
     Some(format!(
         "the link may be full, since {host} carries {} Mbit/s with {} % of the frames flooded, and `weft ps --traffic` there names the container; or else ",
@@ -197,7 +197,7 @@ fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
 }
 
 /// Reports a host's targets that have never answered, that belong to no `known` host, or that keep it out.
-fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &SurveyWithCodes) -> Vec<Problem> {
+fn lost_targets(host: &Host, known: &BTreeSet<PeerName>, survey: &Survey) -> Vec<Problem> {
     let is_alone = survey.hosts.len() == 1;
     let mut problems = Vec::new();
     for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {

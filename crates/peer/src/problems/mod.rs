@@ -12,18 +12,17 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_api::codes::{Code, SurveyWithCodes, WithCodes};
+use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, Subject, SubjectKind};
+use weft_api::survey::{Host, Survey};
 use weft_wire::PeerName;
 
 use crate::checksum::Checksum;
 
 pub(crate) use self::warnings::notes;
 
-type Host = WithCodes<weft_api::survey::Host>;
-
 /// Returns all problems that a survey shows, the most serious first and without their times.
-pub fn find_problems(survey: &SurveyWithCodes) -> Vec<Problem> {
+pub fn find_problems(survey: &Survey) -> Vec<Problem> {
     let mut hosts: Vec<&Host> = survey.hosts.iter().collect();
     hosts.sort_by_key(|host| (&host.nickname, host.name));
     let mut problems = links::problems(&hosts, survey);
@@ -55,7 +54,7 @@ pub fn settling_time(problem: &Problem) -> Duration {
 }
 
 /// Returns the id of the problem that a host does not answer, for whatever reason.
-pub fn id_of_silence(host: PeerName) -> String {
+pub(crate) fn id_of_silence(host: PeerName) -> String {
     id(Code::HostDown, &SubjectKind::Host.named(host))
 }
 

@@ -2,7 +2,7 @@
 
 use weft_api::codes::Diagnosis;
 use weft_api::report::{Connection, ConnectionState, Overlay, TargetStatus};
-use weft_api::survey::{Host, Silence, Silent, Survey};
+use weft_api::survey::{Silence, Silent};
 
 use super::*;
 use crate::warning::{HostWarning, Warning};
@@ -12,20 +12,11 @@ fn peer(n: u8) -> PeerName {
 }
 
 fn host(n: u8, others: &[u8]) -> Host {
-    Host {
-        name: peer(n),
-        nickname: format!("host{n}"),
-        version: "0.2.0".to_owned(),
-        time_ms: 0,
-        ahead_ms: i64::from(n),
-        mtu: 1376,
-        port: 7000,
-        connections: others.iter().map(|to| link(*to)).collect(),
-        targets: Vec::new(),
-        names: "00".to_owned(),
-        pending: Vec::new(),
-        warnings: Vec::new(),
-    }
+    let mut host = Host::new(peer(n), format!("host{n}"), "0.5.0".to_owned(), 1376, 7000);
+    host.ahead_ms = i64::from(n);
+    host.connections = others.iter().map(|to| link(*to)).collect();
+    host.names = "00".to_owned();
+    host
 }
 
 fn link(to: u8) -> Connection {
@@ -46,8 +37,10 @@ fn link(to: u8) -> Connection {
     }
 }
 
-fn three() -> SurveyWithCodes {
-    Survey { hosts: vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])], silent: Vec::new() }.into()
+fn three() -> Survey {
+    let mut survey = Survey::default();
+    survey.hosts = vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])];
+    survey
 }
 
 #[test]
@@ -72,7 +65,7 @@ fn of_two_clocks_neither_is_blamed_alone() {
 fn a_host_with_other_policies_is_named() {
     let mut survey = three();
     for (host, checksum) in survey.hosts.iter_mut().zip(["a", "b", "a"]) {
-        host.codes.get_or_insert_default().objects = Some(checksum.to_owned());
+        host.codes.objects = Some(checksum.to_owned());
     }
     assert_eq!(find_problems(&survey)[0].hosts, ["host2"]);
 }
@@ -80,13 +73,13 @@ fn a_host_with_other_policies_is_named() {
 #[test]
 fn silence_under_load_names_the_load() {
     let mut survey = three();
-    survey.hosts[0].codes.get_or_insert_default().load.get_or_insert_default().mbits = 20;
+    survey.hosts[0].codes.load.get_or_insert_default().mbits = 20;
     survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::NoAnswer });
     assert!(find_problems(&survey)[0].problem.contains("may be full, since host1 carries 20 Mbit/s"));
 }
 
 /// A test case: a fault to inject into a survey, the hosts that the finding must name, and a part of its text.
-type Case = (fn(&mut SurveyWithCodes), &'static [&'static str], &'static str);
+type Case = (fn(&mut Survey), &'static [&'static str], &'static str);
 
 #[test]
 fn each_fault_is_named_once_with_its_remedy() {
@@ -101,7 +94,10 @@ fn each_fault_is_named_once_with_its_remedy() {
             "open port 6783",
         ),
         (
-            |s| s.hosts[1].connections[0].info = "control over host3".to_owned(),
+            |s| {
+                s.hosts[1].connections[0].info = "control over host3".to_owned();
+                s.hosts[1].codes.connections = vec![Some(Diagnosis::about(Code::Relayed, "host3"))];
+            },
             &["host1", "host2"],
             "Open TCP port 7000",
         ),
@@ -113,11 +109,11 @@ fn each_fault_is_named_once_with_its_remedy() {
         (
             |s| {
                 for host in &mut s.hosts[1..] {
-                    host.warnings.push("the disk is full".to_owned());
+                    warn(host, &Warning::Host(HostWarning::Resolver("it has stopped".to_owned())));
                 }
             },
             &["host2", "host3"],
-            "the disk is full",
+            "it has stopped",
         ),
         (
             |s| {
@@ -190,7 +186,7 @@ fn findings_use_diagnosis_codes_rather_than_message_texts() {
     let mut codes = weft_api::codes::Codes::default();
     codes.warnings = vec![Code::HostWaiting.into(), Code::StateUnwritable.into()];
     codes.connections = vec![Some(Diagnosis::about(Code::Relayed, "host3")), None];
-    survey.hosts[0].codes = Some(codes);
+    survey.hosts[0].codes = codes;
     survey.hosts[0].warnings = vec!["reworded".to_owned(), "the disk has MTU trouble".to_owned()];
     survey.hosts[0].connections[0].info = "reworded".to_owned();
     let found = find_problems(&survey);
@@ -205,19 +201,20 @@ fn hosts_without_a_connection_are_no_fault_in_a_large_mesh() {
     survey.hosts[0].connections.remove(1);
     survey.hosts[2].connections[0].state = ConnectionState::Failed;
     survey.hosts[2].connections[0].info = "not needed any more".to_owned();
+    survey.hosts[2].codes.connections = vec![Some(Code::Unneeded.into())];
     assert_eq!(find_problems(&survey), []);
 }
 
-fn warn(host: &mut super::Host, warning: &Warning) {
+fn warn(host: &mut Host, warning: &Warning) {
     host.warnings.push(warning.to_string());
-    host.codes.get_or_insert_default().warnings.push(warning.diagnosis());
+    host.codes.warnings.push(warning.diagnosis());
 }
 
 fn service_warning(name: &str, why: &str, caused_by: Option<PeerName>) -> Warning {
     Warning::Service { name: name.to_owned(), why: why.to_owned(), caused_by }
 }
 
-fn ids(survey: &SurveyWithCodes) -> Vec<String> {
+fn ids(survey: &Survey) -> Vec<String> {
     find_problems(survey).into_iter().map(|problem| problem.id).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_api::codes::{Code, Diagnosis};
+use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, Subject, SubjectKind};
 
 use super::{Host, id_of_silence, problem};
@@ -16,14 +16,9 @@ type Wordings<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Adds the hosts' warnings to the `problems`, except for those that follow from one of them.
 pub(super) fn add_to(problems: &mut Vec<Problem>, hosts: &[&Host]) {
-    let all = hosts.iter().flat_map(|host| host.diagnosed_warnings());
-    let typed: BTreeMap<&str, Diagnosis> = all.filter(|(_, diagnosis)| diagnosis.subject.is_some()).collect();
-
     let mut causes = BTreeMap::<(Subject, String), Wordings<'_>>::new();
     for host in hosts {
-        for (text, own) in host.diagnosed_warnings() {
-            // A host of an earlier release sends no subject, but another may have sent one with the same text.
-            let diagnosis = typed.get(text).unwrap_or(&own);
+        for (text, diagnosis) in host.diagnosed_warnings() {
             let cause = diagnosis.caused_by.map(id_of_silence);
             if NO_PROBLEMS.contains(&diagnosis.exact())
                 || diagnosis.exact().is_note()
@@ -31,7 +26,7 @@ pub(super) fn add_to(problems: &mut Vec<Problem>, hosts: &[&Host]) {
             {
                 continue;
             }
-            let subject = diagnosis.subject.clone().unwrap_or_else(|| subject_of_old_release(text));
+            let subject = diagnosis.subject.clone().unwrap_or_else(|| SubjectKind::Host.named(host.name));
             let wordings = causes.entry((subject, diagnosis.label().to_owned())).or_default();
             wordings.entry(text).or_default().insert(&host.nickname);
         }
@@ -82,11 +77,4 @@ fn describe(wordings: &Wordings<'_>, hosts: usize) -> String {
         }
     }
     texts.join("; also, ")
-}
-
-/// Takes the text of a router before release 0.5.0 for its subject, without the numbers, which may change.
-fn subject_of_old_release(text: &str) -> Subject {
-    let words =
-        text.split_inclusive(' ').filter(|word| word.trim_end_matches([' ', ',', ';']).parse::<u128>().is_err());
-    SubjectKind::Other.named(words.collect::<String>())
 }

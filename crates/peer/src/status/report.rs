@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use weft_api::codes::{Code, Codes, Diagnosis, SurveyWithCodes, WithCodes};
-use weft_api::survey::{Host, Silence, Silent};
+use weft_api::codes::{Code, Codes, Diagnosis};
+use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::ClaimKind;
 use weft_wire::PeerName;
@@ -29,13 +29,12 @@ pub struct Counters {
 impl Status<'_> {
     /// Returns the status report, without the data plane's drops and the resolver's upstream servers, which only the
     /// host knows.
-    pub fn report(&self, now: Now) -> WithCodes<Report> {
+    pub fn report(&self, now: Now) -> Report {
         let connections = self.connections(now);
         let (targets, target_diagnoses) = self.targets(&connections);
         let (connections, connection_diagnoses) = connections;
         // Missing connections come first.
         let warnings = [self.missing_hosts(now), self.impaired_links(), self.own_warnings(now)].concat();
-        let codes = codes(&warnings, connection_diagnoses, target_diagnoses);
 
         let ipam = self.mesh.ipam();
         let nicknames = self.mesh.nicknames();
@@ -46,24 +45,22 @@ impl Status<'_> {
             .endpoints
             .interfaces()
             .filter(|interface| self.containers.labels(&interface.container).is_none());
-        let mut report = Report {
-            version: self.config.version.to_owned(),
-            router: self.router_report(connections, targets, now),
-            ipam: default.map(|pool| convert::ipam(pool, &nicknames)),
-            pools: other_pools.map(|pool| convert::ipam(pool, &nicknames)).collect(),
-            dns: self.dns_report(),
-            network: self.network(),
-            copied_state: self.config.copied_state.clone(),
-            networks: self.networks.report(),
-            policies: self.derived.selectors.policies.len(),
-            unlabelled: unlabelled.map(|interface| interface.container.to_string()).collect(),
-            kubernetes: self.cluster.report(),
-            warnings: warnings.iter().map(Warning::to_string).collect(),
-        };
+        let router = self.router_report(connections, targets, now);
+        let mut report = Report::new(self.config.version.to_owned(), router, self.network());
+        report.ipam = default.map(|pool| convert::ipam(pool, &nicknames));
+        report.pools = other_pools.map(|pool| convert::ipam(pool, &nicknames)).collect();
+        report.dns = self.dns_report();
+        report.copied_state.clone_from(&self.config.copied_state);
+        report.networks = self.networks.report();
+        report.policies = self.derived.selectors.policies.len();
+        report.unlabelled = unlabelled.map(|interface| interface.container.to_string()).collect();
+        report.kubernetes = self.cluster.report();
+        report.warnings = warnings.iter().map(Warning::to_string).collect();
+        report.codes = codes(&warnings, connection_diagnoses, target_diagnoses);
         if let Some(why) = self.outbox.disk.failure() {
             self.mark_blocked_by_disk(&mut report, why);
         }
-        WithCodes::new(report, codes)
+        report
     }
 
     /// Returns the counters that the metrics need in addition to the report and the mesh.
@@ -90,16 +87,16 @@ impl Status<'_> {
     }
 
     /// Builds this host's description for a survey.
-    pub(crate) fn describe(&self, now: Now) -> WithCodes<Host> {
+    pub(crate) fn describe(&self, now: Now) -> Host {
         let mut host = self.describe_faults(now);
         host.names = format!("{:016x}", self.mesh.names().checksum());
-        host.codes.get_or_insert_default().objects = Some(format!("{:016x}", self.objects.checksum_of_operators()));
+        host.codes.objects = Some(format!("{:016x}", self.objects.checksum_of_operators()));
         host
     }
 
     /// Returns the survey that this host can fill in by itself: the others are as gossip describes them.
-    pub(crate) fn survey_without_asking(&self, now: Now) -> SurveyWithCodes {
-        let mut survey = SurveyWithCodes::default();
+    pub(crate) fn survey_without_asking(&self, now: Now) -> Survey {
+        let mut survey = Survey::default();
         survey.hosts.push(self.describe_faults(now));
         let mut nicknames = self.mesh.nicknames();
         let reachable = self.mesh.reachable();
@@ -108,16 +105,14 @@ impl Status<'_> {
             if !reachable.contains(&name) {
                 survey.silent.push(Silent { name, nickname, why: Silence::Unreachable });
             } else if let Some(info) = self.mesh.links().info().get(&name) {
-                survey
-                    .hosts
-                    .push(Host { name, nickname, mtu: info.mtu, port: info.port, ..self.identify().value }.into());
+                survey.hosts.push(Host::new(name, nickname, self.config.version.to_owned(), info.mtu, info.port));
             }
         }
         survey
     }
 
     /// Builds this host's description without the checksums.
-    fn describe_faults(&self, now: Now) -> WithCodes<Host> {
+    fn describe_faults(&self, now: Now) -> Host {
         let nicknames = self.mesh.nicknames();
         let connections = self.connections(now);
         let (targets, target_diagnoses) = self.targets(&connections);
@@ -130,17 +125,14 @@ impl Status<'_> {
         }
         let warnings = truncate_for_survey(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
-        let host = Host {
-            pending: pending.take(MAX_SURVEY_ITEMS).collect(),
-            targets: truncate_for_survey(targets),
-            connections: truncate_for_survey(connections),
-            warnings: warnings.iter().map(Warning::to_string).collect(),
-            ..self.identify().value
-        };
-        let mut codes =
-            codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
-        codes.load = Some(self.upkeep.load);
-        WithCodes::new(host, codes)
+        let mut host = self.identify();
+        host.pending = pending.take(MAX_SURVEY_ITEMS).collect();
+        host.targets = truncate_for_survey(targets);
+        host.connections = truncate_for_survey(connections);
+        host.warnings = warnings.iter().map(Warning::to_string).collect();
+        host.codes = codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
+        host.codes.load = Some(self.upkeep.load);
+        host
     }
 
     /// Returns whether a host's links have only IPv4 and this one's only IPv6, or the reverse.
@@ -154,22 +146,10 @@ impl Status<'_> {
     }
 
     /// Builds the part of this host's description that says who it is.
-    pub(crate) fn identify(&self) -> WithCodes<Host> {
-        let host = Host {
-            name: self.mesh.name(),
-            nickname: self.mesh.info().nickname.to_string(),
-            version: self.config.version.to_owned(),
-            time_ms: 0,
-            ahead_ms: 0,
-            mtu: self.config.mesh.mtu,
-            port: self.config.mesh.port,
-            names: String::new(),
-            pending: Vec::new(),
-            targets: Vec::new(),
-            connections: Vec::new(),
-            warnings: Vec::new(),
-        };
-        WithCodes::new(host, Codes::default())
+    pub(crate) fn identify(&self) -> Host {
+        let nickname = self.mesh.info().nickname.to_string();
+        let version = self.config.version.to_owned();
+        Host::new(self.mesh.name(), nickname, version, self.config.mesh.mtu, self.config.mesh.port)
     }
 
     fn router_report(

@@ -205,7 +205,7 @@ async fn detect_for_take_over() -> anyhow::Result<Installation> {
 /// Fails with the names of the other hosts that `finish` would leave behind.
 async fn ensure_all_have_moved(client: &Client, installation: &Installation, here: &weft_api::Report) -> CommandResult {
     let mut half_moved = Vec::new();
-    for host in client.survey_with_codes().await?.hosts {
+    for host in client.survey().await?.hosts {
         let has_warning = host.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
         if has_warning && host.name != here.router.name {
             half_moved.push(host.nickname.clone());
@@ -319,7 +319,7 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> CommandResult {
         }
     };
     // The first host listens beside Weave Net's port for as long as it runs both.
-    let hosts = caller.client.survey_with_codes().await.unwrap_or_default().hosts;
+    let hosts = caller.client.survey().await.unwrap_or_default().hosts;
     let has_bridging_host = hosts.first().is_some_and(|own| hosts.iter().any(|host| host.port != own.port));
     if !announce(caller, &Plan::of_back(&record, &snapshot.residents, has_bridging_host).await, dry_run)? {
         return Ok(());

@@ -101,7 +101,7 @@ pub(super) async fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
 /// Waits until the router has stopped warning that this host is half moved.
 pub(super) async fn wait_until_not_half_moved(client: &Client) {
     let started = Instant::now();
-    while let Ok(report) = client.status_with_codes().await {
+    while let Ok(report) = client.status().await {
         let has_warning = report.diagnosed_warnings().any(|(_, diagnosis)| diagnosis.code == Code::HalfMoved);
         if !has_warning || started.elapsed() > WARNING_TIMEOUT {
             return;
