@@ -11,15 +11,8 @@ use crate::endpoint::Owner;
 
 /// The response to `GET /containers` and `GET /survey/containers`: the containers of all hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Containers {
-    /// The containers, sorted by name.
-    pub containers: Vec<Container>,
-}
-
-/// The same response as [`Containers`], with the hosts whose containers may be pods.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct ContainersWithNodes {
+pub struct Containers {
     /// The containers, sorted by name.
     pub containers: Vec<Container>,
     /// The hosts that are nodes of a Kubernetes cluster.
@@ -27,7 +20,7 @@ pub struct ContainersWithNodes {
     pub nodes: BTreeSet<PeerName>,
 }
 
-impl ContainersWithNodes {
+impl Containers {
     /// Combines a list of containers with the hosts that are nodes.
     pub fn new(containers: Vec<Container>, nodes: BTreeSet<PeerName>) -> Self {
         Self { containers, nodes }

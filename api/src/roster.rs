@@ -6,8 +6,6 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
-use crate::trust::Invite;
-
 /// The hosts that may connect, whether they are up or down. It is empty in a network without certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -40,27 +38,6 @@ pub struct OutsideScope {
     pub names: Vec<String>,
     /// A message that explains the consequences and the remedy.
     pub problem: String,
-}
-
-/// The request `POST /roster/invitations`: creates an invitation whose hosts may be ephemeral or have a scope.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct InviteHosts {
-    /// The invitation's lifetime, reusability and addresses.
-    #[serde(flatten)]
-    pub invite: Invite,
-    /// True if the hosts that join with the invitation are ephemeral.
-    #[serde(default)]
-    pub ephemeral: bool,
-    /// The scope of the hosts that join with the invitation; empty for no restriction.
-    #[serde(default)]
-    pub namespaces: Vec<String>,
-}
-
-impl From<Invite> for InviteHosts {
-    fn from(invite: Invite) -> Self {
-        Self { invite, ephemeral: false, namespaces: Vec::new() }
-    }
 }
 
 /// The request `PUT /scopes/{host}`: sets the scope of a host.

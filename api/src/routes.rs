@@ -75,8 +75,7 @@ pub const INVITATIONS: &str = "/invitations";
 pub const INVITATION: &str = "/invitations/{id}";
 /// `DELETE` cancels an invitation and revokes the members that joined with it: a list of [`Host`](crate::trust::Host).
 pub const INVITED_HOSTS: &str = "/invitations/{id}/hosts";
-/// `POST` with [`InviteHosts`](crate::roster::InviteHosts): [`Invited`]. A router of release 0.2.0 would ignore the
-/// additional keys at [`INVITATIONS`].
+/// The same as [`INVITATIONS`].
 pub const ROSTER_INVITATIONS: &str = "/roster/invitations";
 /// `PUT` with [`SetScope`](crate::roster::SetScope): 204.
 pub const SCOPE: &str = "/scopes/{host}";

@@ -68,6 +68,7 @@ pub struct Convert {
 /// The request `POST /invitations`: creates an invitation. A host that was given no password first creates a
 /// network with certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Invite {
     /// The invitation's lifetime, in seconds.
     pub seconds: u64,
@@ -77,6 +78,19 @@ pub struct Invite {
     /// The addresses at which new hosts can reach this host, as `HOST[:PORT]`, in addition to those that it advertises.
     #[serde(default)]
     pub addresses: Vec<String>,
+    /// True if the hosts that join with the invitation are ephemeral.
+    #[serde(default)]
+    pub ephemeral: bool,
+    /// The scope of the hosts that join with the invitation; empty for no restriction.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
+}
+
+impl Invite {
+    /// Creates a request for an invitation that admits one permanent host without a scope, for so many seconds.
+    pub fn new(seconds: u64) -> Self {
+        Self { seconds, reusable: false, addresses: Vec::new(), ephemeral: false, namespaces: Vec::new() }
+    }
 }
 
 /// A new invitation.

@@ -47,7 +47,7 @@ impl Names {
             Err(error) if error.is_not_found() => Vec::new(),
             found => found?.services,
         };
-        let listed = client.containers_with_nodes().await?;
+        let listed = client.containers().await?;
         Ok(Self { report, containers: listed.containers, nodes: listed.nodes, services })
     }
 

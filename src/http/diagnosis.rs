@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use weft_api::directory::ContainersWithNodes;
+use weft_api::directory::Containers;
 use weft_api::discovery::Listing;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::ContainerTraffic;
@@ -73,19 +73,19 @@ pub(super) async fn traffic(daemon: &Handle) -> Reply<Vec<ContainerTraffic>> {
     Ok(daemon.examine(|peer| peer.status().local_containers(), |containers| traffic::read(containers)).await?)
 }
 
-pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
+pub(super) async fn containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
     list(&daemon, BTreeMap::new()).await
 }
 
-async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<ContainersWithNodes>> {
+async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Containers>> {
     list(&daemon, run_survey(&daemon, Peer::survey_containers).await?.1).await
 }
 
-async fn list(daemon: &Handle, answers: BTreeMap<PeerName, SurveyDetails>) -> Reply<Json<ContainersWithNodes>> {
+async fn list(daemon: &Handle, answers: BTreeMap<PeerName, SurveyDetails>) -> Reply<Json<Containers>> {
     let reported = answers.into_iter().filter_map(|(peer, details)| Some((peer, details.containers?)));
     let listed = daemon.examine(
         |peer| peer.status().directory(),
-        |directory| ContainersWithNodes::new(directory.containers(reported.collect()), directory.nodes().clone()),
+        |directory| Containers::new(directory.containers(reported.collect()), directory.nodes().clone()),
     );
     Ok(Json(listed.await?))
 }

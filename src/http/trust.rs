@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use weft_api::roster::{Departed, InviteHosts, SetScope};
+use weft_api::roster::{Departed, SetScope};
 use weft_api::{routes, trust as api};
 use weft_peer::{Cancellation, Failure, Goal};
 
@@ -50,7 +50,7 @@ async fn roster(State(daemon): State<Handle>) -> Response {
     respond(daemon.call(|daemon, now| daemon.peer.status().roster(now)).await)
 }
 
-async fn invite(State(daemon): State<Handle>, Body(request): Body<InviteHosts>) -> Reply<Json<api::Invited>> {
+async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Json<api::Invited>> {
     daemon.command(|peer, now| peer.found_if_paired(&[secret()?, secret()?], now)).await?;
     wait_for(&daemon, Goal::Founding).await?;
     Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))

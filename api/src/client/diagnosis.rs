@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client};
-use crate::directory::{Containers, ContainersWithNodes};
+use crate::directory::Containers;
 use crate::inspection::{Inspect, Inspection};
 use crate::monitoring::{ContainerTraffic, Event};
 use crate::routes;
@@ -26,16 +26,6 @@ impl Client {
 
     /// Asks every host for its containers. Takes a few seconds if a host does not answer.
     pub async fn survey_containers(&self) -> Called<Containers> {
-        self.get(routes::SURVEY_CONTAINERS).await
-    }
-
-    /// Returns the same as [`Self::containers`], with the hosts that are Kubernetes nodes.
-    pub async fn containers_with_nodes(&self) -> Called<ContainersWithNodes> {
-        self.get(routes::CONTAINERS).await
-    }
-
-    /// Returns the same as [`Self::survey_containers`], with the hosts that are Kubernetes nodes.
-    pub async fn survey_containers_with_nodes(&self) -> Called<ContainersWithNodes> {
         self.get(routes::SURVEY_CONTAINERS).await
     }
 

@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client, NO_BODY};
-use crate::roster::{Change, Departed, InviteHosts, ReplaceKey, ReplacedKey, Roster, SetScope};
+use crate::roster::{Change, Departed, ReplaceKey, ReplacedKey, Roster, SetScope};
 use crate::routes;
 use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
 
@@ -36,11 +36,6 @@ impl Client {
     /// Creates an invitation, and returns its token.
     pub async fn invite(&self, request: &Invite) -> Called<Invited> {
         self.fetch(Method::POST, routes::INVITATIONS, Some(request)).await
-    }
-
-    /// Creates an invitation for ephemeral or scoped hosts.
-    pub async fn invite_hosts(&self, request: &InviteHosts) -> Called<Invited> {
-        self.fetch(Method::POST, routes::ROSTER_INVITATIONS, Some(request)).await
     }
 
     /// Sets or removes the scope of a host.

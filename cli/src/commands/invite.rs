@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
 use weft_desired::tables::engine_bridges::is_of_docker;
 use weft_settings::parse::duration;
@@ -63,20 +62,14 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
     }
 
     let is_first = caller.client.trust().await?.network.is_none();
-    let mut request = InviteHosts::from(Invite {
-        seconds: args.ttl.as_secs(),
-        reusable: args.reusable,
-        addresses: if args.address.is_empty() { own_addresses() } else { args.address },
-    });
+    let mut request = Invite::new(args.ttl.as_secs());
+    request.reusable = args.reusable;
+    request.addresses = if args.address.is_empty() { own_addresses() } else { args.address };
     request.ephemeral = args.ephemeral;
     request.namespaces = args.namespace;
     let client = &caller.client;
     let is_scoped = !request.namespaces.is_empty();
-    let invited = if is_scoped || args.ephemeral {
-        client.invite_hosts(&request).await?
-    } else {
-        client.invite(&request.invite).await?
-    };
+    let invited = client.invite(&request).await?;
 
     // The invitation exists, and its token must be printed whatever happens from here on.
     if client.roster().await.is_ok_and(|roster| roster.is_clock_behind) {
@@ -92,7 +85,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> CommandResult 
     }
     note_firewall(caller).await;
     let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
-    let time = super::admin::span(request.invite.seconds);
+    let time = super::admin::span(request.seconds);
     caller.output.note(&format!("run this as root on {hosts} within {time}; it is a secret:"));
     caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
 }

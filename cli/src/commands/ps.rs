@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use clap::Args;
 use serde::Serialize;
 use weft_api::compose::{ComposeService, State};
-use weft_api::directory::{Container, ContainersWithNodes};
+use weft_api::directory::{Container, Containers};
 use weft_api::{Cidr, ContainerId};
 use weft_engines::attach::list::{ListTarget, list};
 use weft_wire::{NetworkKey, PeerName};
@@ -103,7 +103,7 @@ fn states(containers: &BTreeMap<String, State>) -> String {
 }
 
 async fn list_all_hosts(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
-    let ContainersWithNodes { mut containers, nodes, .. } = caller.client.survey_containers_with_nodes().await?;
+    let Containers { mut containers, nodes, .. } = caller.client.survey_containers().await?;
     if !targets.is_empty() {
         let names = Names::read(&caller.client).await?;
         let mut wanted = Vec::new();
@@ -155,10 +155,10 @@ struct LocalInterface<'a> {
 async fn list_this_host(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
     let listed = list(&caller.client, targets).await?;
     let is_table = caller.output.is_terminal() && !weave::is_called_as_weave();
-    let ContainersWithNodes { mut containers, nodes, .. } = if is_table || caller.output.is_json() {
-        caller.client.containers_with_nodes().await.unwrap_or_default()
+    let Containers { mut containers, nodes, .. } = if is_table || caller.output.is_json() {
+        caller.client.containers().await.unwrap_or_default()
     } else {
-        ContainersWithNodes::default()
+        Containers::default()
     };
     containers.retain(|container| container.port.is_some());
 

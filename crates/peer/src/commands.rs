@@ -206,7 +206,7 @@ impl Peer {
     }
 
     /// Creates an invitation with this random `secret`.
-    pub fn invite(&mut self, request: &roster::InviteHosts, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
+    pub fn invite(&mut self, request: &trust_api::Invite, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
         let (edits, invited) = self.trust.invite(request, secret, &self.objects, &self.mesh, &self.config.mesh, now)?;
         Ok(self.stage(edits, now).with(invited))
     }

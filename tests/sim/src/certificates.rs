@@ -5,7 +5,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_peer::state::TrustState;
 use weft_peer::{Failure, Input, Joining, Now, Pending, Verdict};
@@ -106,14 +105,15 @@ impl World {
 
     /// Runs `weft invite` with `--ttl`, `--reusable` and `--ephemeral`; returns the token.
     pub(crate) fn invite_for(&mut self, n: usize, seconds: u64, reusable: bool, is_ephemeral: bool) -> Token {
-        let mut request = InviteHosts::from(api::Invite { seconds, reusable, addresses: Vec::new() });
+        let mut request = api::Invite::new(seconds);
+        request.reusable = reusable;
         request.ephemeral = is_ephemeral;
         self.invite_hosts(n, request)
     }
 
     /// Runs `weft invite` with any flags; returns the token.
-    pub(crate) fn invite_hosts(&mut self, n: usize, mut request: InviteHosts) -> Token {
-        request.invite.addresses.push(format!("n{n}"));
+    pub(crate) fn invite_hosts(&mut self, n: usize, mut request: api::Invite) -> Token {
+        request.addresses.push(format!("n{n}"));
         let secret = self.seed_bytes();
         self.run_command(n, |peer, now| peer.invite(&request, secret, now)).token.parse().unwrap()
     }

@@ -1,7 +1,6 @@
 //! Discovery between hosts: its cost, its scopes, and restarts.
 
 use weft_api::discovery::{Container, Local, Report};
-use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
 
 use crate::handover::HandoverOutcome;
@@ -61,8 +60,7 @@ fn network(containers: usize) -> World {
     let mut world = World::new(1);
     world.found_network(Settings::new(SOURCE));
     world.install(Settings::new(READER).to(SOURCE));
-    let token =
-        world.invite_hosts(SOURCE, InviteHosts::from(Invite { seconds: 60, reusable: false, addresses: Vec::new() }));
+    let token = world.invite_hosts(SOURCE, Invite::new(60));
     world.join(READER, SOURCE, &token).unwrap();
     report(&mut world, 0..containers, true);
     found(&mut world);

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde_json::{Value, json};
 use weft_api::Cidr;
 use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
-use weft_api::roster::{Change, InviteHosts};
+use weft_api::roster::Change;
 use weft_api::trust::Invite;
 use weft_desired::manifest::Manifest;
 use weft_desired::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
@@ -36,8 +36,7 @@ pub(crate) fn plans(seed: u64, broken: Broken) -> World {
     world.found_network(Settings::new(ADMIN));
     for n in 1..HOSTS {
         world.install(Settings::new(n).to(ADMIN));
-        let token = world
-            .invite_hosts(ADMIN, InviteHosts::from(Invite { seconds: 3600, reusable: false, addresses: Vec::new() }));
+        let token = world.invite_hosts(ADMIN, Invite::new(3600));
         world.join(n, ADMIN, &token).unwrap();
     }
     world.run_secs(15);

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::info;
-use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_gossip::Kind;
 use weft_router::{Application, Psk, Target};
@@ -62,16 +61,15 @@ impl Trust {
     /// Creates an invitation with this random `secret`. Returns the edits that store it, and its token.
     pub(crate) fn invite(
         &self,
-        hosts: &InviteHosts,
+        request: &api::Invite,
         secret: [u8; 32],
         objects: &Objects,
         mesh: &Mesh,
         config: &MeshConfig,
         now: Now,
     ) -> Result<(Vec<Edit>, api::Invited), Failure> {
-        let request = &hosts.invite;
-        let scope = Scope::parse(&hosts.namespaces)?;
-        if hosts.ephemeral {
+        let scope = Scope::parse(&request.namespaces)?;
+        if request.ephemeral {
             self.ensure_upgraded("admit ephemeral hosts", mesh)?;
         }
 
@@ -95,7 +93,7 @@ impl Trust {
             expires: token.expires,
             issuer,
             used_by: None,
-            is_ephemeral: hosts.ephemeral,
+            is_ephemeral: request.ephemeral,
             cancelled: None,
             scope,
         };

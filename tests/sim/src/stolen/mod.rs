@@ -16,7 +16,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::json;
 use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
 use weft_api::policy::SetLabels;
-use weft_api::roster::InviteHosts;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL};
 use weft_api::trust::Invite;
 use weft_desired::gateway::Gateway;
@@ -118,8 +117,8 @@ impl World {
         for n in 1..=thief {
             let targets = (0..=thief).filter(|to| *to != n).collect();
             self.install(Settings { targets, ..Settings::new(n) });
-            let mut request =
-                InviteHosts::from(Invite { seconds: 3600, reusable: self.chance(500), addresses: Vec::new() });
+            let mut request = Invite::new(3600);
+            request.reusable = self.chance(500);
             if scoped.contains(&n) {
                 request.namespaces.push(HONEST[self.pick(HONEST.len())].to_owned());
             } else if n == thief && !is_scoped_later {
