@@ -31,7 +31,6 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_api::service::ServiceStatuses;
 use weft_api::{Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, PasswordOrigin, Peer, Pending};
 use weft_router::Psk;
@@ -161,7 +160,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
     let overview = Overview::new(
         report(&daemon).await?,
         diagnosis::containers(State(daemon.clone())).await?.0.containers,
-        ServiceStatuses { services: services::statuses(&daemon).await? },
+        services::statuses(&daemon).await?,
         gateways::list(State(daemon.clone())).await?.0,
         policies::policies(State(daemon.clone())).await?.0,
         daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?.hosts,

@@ -129,7 +129,7 @@ pub const GATEWAY: &str = "/gateways/{gateway}";
 /// `GET`: [`GatewayRoutes`], possibly empty.
 pub const GATEWAY_ROUTES: &str = "/routes/{container}";
 /// `GET`: [`Services`].
-/// `PUT` with [`Service`]: [`ServiceInfo`].
+/// `PUT` with [`Service`]: [`ServiceStatus`].
 pub const SERVICES: &str = "/services";
 /// `DELETE`: 204.
 pub const SERVICE: &str = "/services/{service}";

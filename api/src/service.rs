@@ -35,9 +35,15 @@ pub const PAUSED_LABEL: &str = "weft.paused";
 pub const SUBNET_LABEL: &str = "weft.service.subnet";
 
 /// A service, as applied and as stored on all hosts.
+///
+/// Invariant: the JSON keeps the order of its keys, since hosts sign and compare it as text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Service {
+    /// The service's options, whose keys JSON has beside the others.
+    #[serde(flatten)]
+    pub options: Options,
     /// The service's name in the network's domain: 1 to 63 lower-case letters, digits and hyphens.
     pub name: String,
     /// The service's ports; at least one.
@@ -48,23 +54,15 @@ pub struct Service {
     /// subnet stands for a free address in it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<Cidr>,
-}
-
-/// A service with the ports that it publishes. As JSON it is a [`Service`] with one more key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Definition {
-    /// The service.
-    #[serde(flatten)]
-    pub service: Service,
     /// The ports on which the service is published outside the network, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish: Option<Publication>,
 }
 
-impl From<Service> for Definition {
-    fn from(service: Service) -> Self {
-        Self { service, publish: None }
+impl Service {
+    /// Creates a service without addresses, published ports or options.
+    pub fn new(name: String, ports: Vec<Port>, labels: BTreeMap<String, String>) -> Self {
+        Self { options: Options::default(), name, ports, labels, addresses: Vec::new(), publish: None }
     }
 }
 
@@ -87,19 +85,7 @@ pub struct Publication {
     pub interface: Option<String>,
 }
 
-/// A [`Definition`] or a [`ServiceStatus`] with the service's [`Options`]. As JSON it has the keys of both.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WithOptions<T> {
-    /// The service's options. This field comes first, so that it consumes its keys before `service` rejects unknown
-    /// ones.
-    #[serde(flatten)]
-    pub options: Options,
-    /// The definition or status.
-    #[serde(flatten)]
-    pub service: T,
-}
-
-/// The optional settings of a service. A host of release 0.2.0 ignores a service that sets any of them.
+/// The optional settings of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Options {
@@ -210,14 +196,30 @@ fn parse_port(text: &str) -> Option<Port> {
 
 /// The response to `GET /services`: all services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Services {
     /// The services, sorted by name.
-    pub services: Vec<ServiceInfo>,
+    pub services: Vec<ServiceStatus>,
+    /// The nickname of the host of each ingress address. A host forwards connections to its published ports from that
+    /// address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ingress: BTreeMap<IpAddr, String>,
+}
+
+impl Services {
+    /// Creates the response from services and ingress addresses.
+    pub fn new(services: Vec<ServiceStatus>, ingress: BTreeMap<IpAddr, String>) -> Self {
+        Self { services, ingress }
+    }
 }
 
 /// A service and its status, as seen by this host. `PUT /services` returns it.
+///
+/// JSON has the service's options and `publish` beside the key `service`, not within it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceInfo {
+#[serde(from = "StatusJson", into = "StatusJson")]
+#[non_exhaustive]
+pub struct ServiceStatus {
     /// The service as it was applied, with the addresses that it was allocated.
     pub service: Service,
     /// The time at which the service was applied, in Unix seconds.
@@ -226,9 +228,18 @@ pub struct ServiceInfo {
     pub backends: Vec<IpAddr>,
     /// The service's faults and their remedies, one sentence each.
     pub trouble: Vec<String>,
+    /// True if the service is declared by the labels of containers.
+    pub declared: bool,
+    /// The active host, which currently has the service's floating address.
+    pub carrier: Option<Carrier>,
 }
 
-impl ServiceInfo {
+impl ServiceStatus {
+    /// Creates the status of a service without backends or faults.
+    pub fn new(service: Service) -> Self {
+        Self { service, since: 0, backends: Vec::new(), trouble: Vec::new(), declared: false, carrier: None }
+    }
+
     /// Returns the number of backend containers, each of which has one address of each family.
     pub fn backend_count(&self) -> usize {
         let ipv4 = self.backends.iter().filter(|addr| addr.is_ipv4()).count();
@@ -236,46 +247,36 @@ impl ServiceInfo {
     }
 }
 
-/// A [`ServiceInfo`] extended by the service's origin, published ports and active host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceStatus {
-    /// The service and its backends.
+/// A [`ServiceStatus`] as JSON has it.
+#[derive(Serialize, Deserialize)]
+struct StatusJson {
     #[serde(flatten)]
-    pub info: ServiceInfo,
-    /// True if the service is declared by the labels of containers.
+    options: Options,
+    service: Service,
+    since: u64,
+    backends: Vec<IpAddr>,
+    trouble: Vec<String>,
     #[serde(default)]
-    pub declared: bool,
-    /// The ports on which the service is published outside the network, if any.
+    declared: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub publish: Option<Publication>,
-    /// The active host, which currently has the service's floating address.
+    publish: Option<Publication>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub carrier: Option<Carrier>,
+    carrier: Option<Carrier>,
 }
 
-/// The response to `GET /services`, with a [`ServiceStatus`] for each service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceStatuses {
-    /// The services, sorted by name.
-    pub services: Vec<ServiceStatus>,
+impl From<ServiceStatus> for StatusJson {
+    fn from(status: ServiceStatus) -> Self {
+        let ServiceStatus { mut service, since, backends, trouble, declared, carrier } = status;
+        let options = std::mem::take(&mut service.options);
+        let publish = service.publish.take();
+        Self { options, service, since, backends, trouble, declared, publish, carrier }
+    }
 }
 
-/// [`ServiceStatuses`] with the services' options.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ServicesWithOptions {
-    /// The services, sorted by name.
-    pub services: Vec<WithOptions<ServiceStatus>>,
-    /// The nickname of the host of each ingress address. A host forwards connections to its published ports from that
-    /// address. Hosts of release 0.2.0 are missing.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub ingress: BTreeMap<IpAddr, String>,
-}
-
-impl ServicesWithOptions {
-    /// Creates the response from services and ingress addresses.
-    pub fn new(services: Vec<WithOptions<ServiceStatus>>, ingress: BTreeMap<IpAddr, String>) -> Self {
-        Self { services, ingress }
+impl From<StatusJson> for ServiceStatus {
+    fn from(json: StatusJson) -> Self {
+        let StatusJson { options, service, since, backends, trouble, declared, publish, carrier } = json;
+        Self { service: Service { options, publish, ..service }, since, backends, trouble, declared, carrier }
     }
 }
 
@@ -302,6 +303,33 @@ pub struct HealthSet {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const OPTIONS: &str = r#""publish_from":["192.0.2.0/24"],"publish_local":true,"balance":"client""#;
+    const WEB: &str = r#""name":"web","ports":[{"protocol":"tcp","port":80,"target":8080}],"labels":{"app":"web"},"addresses":["10.32.0.9/12"]"#;
+    const PUBLISH: &str = r#""publish":{"ports":[{"protocol":"tcp","port":8000,"target":80}]}"#;
+
+    #[test]
+    fn a_service_keeps_the_text_that_hosts_have_signed() {
+        for text in [format!("{{{WEB}}}"), format!("{{{OPTIONS},{WEB},{PUBLISH}}}")] {
+            let service: Service = serde_json::from_str(&text).unwrap();
+            assert_eq!(serde_json::to_string(&service).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn a_service_with_an_unknown_key_is_refused() {
+        let error = serde_json::from_str::<Service>(&format!(r#"{{{OPTIONS},{WEB},"publsh":null}}"#)).unwrap_err();
+        assert!(error.to_string().contains("unknown field `publsh`"), "{error}");
+    }
+
+    #[test]
+    fn a_status_has_the_options_and_published_ports_beside_the_service() {
+        let state = r#""since":1,"backends":["10.32.0.1"],"trouble":[],"declared":false"#;
+        let text = format!(r#"{{{OPTIONS},"service":{{{WEB}}},{state},{PUBLISH}}}"#);
+        let status: ServiceStatus = serde_json::from_str(&text).unwrap();
+        assert!(status.service.options.publish_local && status.service.publish.is_some());
+        assert_eq!(serde_json::to_string(&status).unwrap(), text);
+    }
 
     #[test]
     fn service_ports_round_trip_through_text_and_invalid_ones_are_rejected() {

@@ -43,10 +43,7 @@ impl Names {
     /// Fetches the status, services and containers from the router.
     pub(crate) async fn read(client: &Client) -> anyhow::Result<Self> {
         let report = client.status().await?;
-        let services = match client.service_statuses().await {
-            Err(error) if error.is_not_found() => Vec::new(),
-            found => found?.services,
-        };
+        let services = client.services().await?.services;
         let listed = client.containers().await?;
         Ok(Self { report, containers: listed.containers, nodes: listed.nodes, services })
     }
@@ -76,7 +73,7 @@ impl Names {
     pub(crate) async fn addresses(&self, text: &str) -> anyhow::Result<Vec<IpAddr>> {
         match self.find(&[], text).await? {
             Resolved::Addresses(addresses) => Ok(addresses),
-            Resolved::Service(service) => Ok(service.info.backends.clone()),
+            Resolved::Service(service) => Ok(service.backends.clone()),
             Resolved::Host(..) => bail!(host_instead_of_container_message(text)),
         }
     }
@@ -98,7 +95,7 @@ impl Names {
             let stopped = format!("{text} of the project {project} is not running on weft's network: start it");
             return self.resolve_dns_name(&format!("{name}.{project}")).map(Some).ok_or(NotFoundError(stopped));
         }
-        if let Some(service) = self.services.iter().find(|status| status.info.service.name == name) {
+        if let Some(service) = self.services.iter().find(|status| status.service.name == name) {
             return Ok(Some(Resolved::Service(service)));
         }
         if let Some(found) = self.resolve_dns_name(&name) {
@@ -166,7 +163,7 @@ impl Names {
 
     /// Returns the service with this virtual address.
     pub(crate) fn service_at(&self, address: IpAddr) -> Option<&ServiceStatus> {
-        self.services.iter().find(|status| status.info.service.addresses.iter().any(|cidr| cidr.addr() == address))
+        self.services.iter().find(|status| status.service.addresses.iter().any(|cidr| cidr.addr() == address))
     }
 
     /// Returns the container with this address, preferring one whose host is up.
@@ -208,11 +205,10 @@ impl Names {
     /// The service has no such port, or no healthy backend.
     pub(crate) fn backends<'a>(
         &self,
-        service: &'a ServiceStatus,
+        status: &'a ServiceStatus,
         requested: Option<&(String, u16)>,
     ) -> Result<(&'a [IpAddr], Port), String> {
-        let info = &service.info;
-        let spec = &info.service;
+        let spec = &status.service;
         let port = spec.ports.iter().find(|port| {
             requested.is_none_or(|(protocol, number)| port.protocol.label() == protocol && port.port == *number)
         });
@@ -220,15 +216,15 @@ impl Names {
             let ports = spec.ports.iter().map(|port| format!("{}/{}", port.port, port.protocol));
             return Err(format!("the service {} has no such port, only {}", spec.name, joined(ports, ", ")));
         };
-        if info.backends.is_empty() {
-            let faults = info.trouble.join("; ");
+        if status.backends.is_empty() {
+            let faults = status.trouble.join("; ");
             return Err(format!(
                 "the service {} has no healthy backend: {faults}{}",
                 spec.name,
                 self.down_hosts_suffix()
             ));
         }
-        Ok((&info.backends, *port))
+        Ok((&status.backends, *port))
     }
 
     /// Returns the message for an address at which no running container is known.

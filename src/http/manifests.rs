@@ -83,7 +83,7 @@ async fn batch(daemon: &Handle, manifests: &[Manifest], prunes: bool, reserves: 
     let mut manifests = manifests.to_vec();
     // Fixed addresses come first, or another object might be allocated one of them.
     manifests.sort_by_key(|manifest| match manifest {
-        Manifest::Service(whole) => whole.service.service.addresses.iter().all(|cidr| *cidr == cidr.subnet()),
+        Manifest::Service(service) => service.addresses.iter().all(|cidr| *cidr == cidr.subnet()),
         Manifest::Gateway(gateway) => gateway.inner.is_none_or(|cidr| cidr == cidr.subnet()),
         Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => true,
     });

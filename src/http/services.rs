@@ -6,7 +6,6 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, put};
 use axum::{Json, Router};
-use weft_api::service::WithOptions;
 use weft_api::{ContainerId, routes, service as api};
 use weft_desired::manifest::Manifest;
 use weft_desired::service::check;
@@ -29,31 +28,26 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::SERVICE_CLIENT, get(client))
 }
 
-async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
-    let services =
-        daemon.examine(view, |view| api::ServicesWithOptions::new(view.describe_all(), view.ingress.clone()));
+async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Services>> {
+    let services = daemon.examine(view, |view| api::Services::new(view.describe_all(), view.ingress.clone()));
     Ok(Json(services.await?))
 }
 
 /// Returns the status of all services.
 pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>, Failure> {
-    let all = daemon.examine(view, ServiceView::describe_all).await?;
-    Ok(all.into_iter().map(|described| described.service).collect())
+    daemon.examine(view, ServiceView::describe_all).await
 }
 
-async fn apply(
-    State(daemon): State<Handle>,
-    Body(request): Body<WithOptions<api::Definition>>,
-) -> Reply<Json<WithOptions<api::ServiceStatus>>> {
-    check(&request.service).map_err(Failure::bad)?;
-    let name = request.service.service.name.clone();
+async fn apply(State(daemon): State<Handle>, Body(request): Body<api::Service>) -> Reply<Json<api::ServiceStatus>> {
+    check(&request).map_err(Failure::bad)?;
+    let name = request.name.clone();
     manifests::apply_one(&daemon, Manifest::Service(request)).await?;
     let taken_ports = wait_for(&daemon, Goal::Service(name.clone())).await?;
     let mut found = daemon
         .examine(view, move |view| view.describe(&name))
         .await?
         .ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
-    found.service.info.trouble.extend(taken_ports);
+    found.trouble.extend(taken_ports);
     Ok(Json(found))
 }
 

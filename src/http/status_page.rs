@@ -34,7 +34,7 @@ use weft_api::gateway::Gateways;
 use weft_api::monitoring::{ContainerTraffic, Event};
 use weft_api::policy::{NAMESPACE_LABEL, Policies, Source};
 use weft_api::roster::{HostRole, ListedHost};
-use weft_api::service::ServiceStatuses;
+use weft_api::service::{Options, ServiceStatus};
 use weft_api::{Report, routes};
 use weft_peer::Failure;
 use weft_wire::PeerName;
@@ -76,8 +76,7 @@ pub(crate) struct Overview {
     #[serde(flatten)]
     report: Report,
     containers: Vec<Container>,
-    #[serde(flatten)]
-    services: ServiceStatuses,
+    services: Vec<ServiceStatus>,
     #[serde(flatten)]
     gateways: Gateways,
     /// A summary of each policy. The key `policies` is taken by the report, for their number.
@@ -110,12 +109,12 @@ struct PolicySummary {
 }
 
 impl Overview {
-    /// Builds the overview, which anybody on the host may read. It omits the policies' rules, and the labels that
-    /// nothing selects by, since other programs keep secrets in labels.
+    /// Builds the overview, which anybody on the host may read. It omits the policies' rules, the services' options,
+    /// and the labels that nothing selects by, since other programs keep secrets in labels.
     pub(crate) fn new(
         report: Report,
         mut containers: Vec<Container>,
-        services: ServiceStatuses,
+        mut services: Vec<ServiceStatus>,
         gateways: Gateways,
         policies: Policies,
         roster: Vec<ListedHost>,
@@ -126,6 +125,9 @@ impl Overview {
                 labels.retain(|key, _| keys.contains(key.as_str()));
             }
             container.port = None;
+        }
+        for status in &mut services {
+            status.service.options = Options::default();
         }
         let policies = policies.policies.into_iter().map(|policy| PolicySummary {
             name: policy.name,
@@ -174,11 +176,11 @@ impl Overview {
 
 /// Returns the keys of the labels by which services, gateways and policies select containers.
 fn selected_label_keys<'a>(
-    services: &'a ServiceStatuses,
+    services: &'a [ServiceStatus],
     gateways: &'a Gateways,
     policies: &'a Policies,
 ) -> BTreeSet<&'a str> {
-    let of_services = services.services.iter().flat_map(|status| status.info.service.labels.keys());
+    let of_services = services.iter().flat_map(|status| status.service.labels.keys());
     let of_gateways = gateways.gateways.iter().flat_map(|info| info.gateway.labels.keys());
     let of_policies = policies.policies.iter().flat_map(|policy| pod_selector_keys(&policy.manifest["spec"]));
     of_services.chain(of_gateways).map(String::as_str).chain(of_policies).chain([NAMESPACE_LABEL]).collect()

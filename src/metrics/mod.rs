@@ -159,12 +159,11 @@ fn certificates(page: &mut Page, trust: &Trust, roster: &Roster) {
 }
 
 fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
-    let services = deployed.services.iter().map(|status| &status.info);
     page.gauges(
         "service_backends",
         "Healthy containers that a service sends connections to",
         "service",
-        services.map(|info| (&info.service.name, info.backend_count())),
+        deployed.services.iter().map(|status| (&status.service.name, status.backend_count())),
     );
     let active_hosts =
         deployed.gateways.iter().map(|info| (&info.gateway.name, info.carrier.as_ref().map(|host| host.peer)));

@@ -3,43 +3,17 @@
 use hyper::Method;
 
 use super::{Called, Client, NO_BODY};
-use crate::service::{
-    Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services, ServicesWithOptions,
-    SetHealth, WithOptions,
-};
+use crate::service::{HealthSet, Service, ServiceStatus, Services, SetHealth};
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// Returns all services with their backends. [`Self::services_with_options`] is the current call.
+    /// Returns all services with their backends.
     pub async fn services(&self) -> Called<Services> {
         self.get(routes::SERVICES).await
     }
 
     /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
-    pub async fn apply_service(&self, service: &Service) -> Called<ServiceInfo> {
-        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
-    }
-
-    /// Returns all services with their backends and published ports. [`Self::services_with_options`] is the current call.
-    pub async fn service_statuses(&self) -> Called<ServiceStatuses> {
-        self.get(routes::SERVICES).await
-    }
-
-    /// Creates or replaces a service like [`Self::apply_service`], including its published ports.
-    pub async fn define_service(&self, service: &Definition) -> Called<ServiceStatus> {
-        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
-    }
-
-    /// Returns all services with their backends, published ports and options.
-    pub async fn services_with_options(&self) -> Called<ServicesWithOptions> {
-        self.get(routes::SERVICES).await
-    }
-
-    /// Creates or replaces a service like [`Self::apply_service`], including its published ports and options.
-    pub async fn define_service_with_options(
-        &self,
-        service: &WithOptions<Definition>,
-    ) -> Called<WithOptions<ServiceStatus>> {
+    pub async fn apply_service(&self, service: &Service) -> Called<ServiceStatus> {
         self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 

@@ -149,8 +149,8 @@ async fn list(caller: &mut Caller) -> CommandResult {
         records.retain(|record| record.name != *name);
         records.extend(addresses.iter().map(|address| Record { name: name.clone(), address: *address, host: None }));
     }
-    for status in caller.client.service_statuses().await?.services {
-        let service = status.info.service;
+    for status in caller.client.services().await?.services {
+        let service = status.service;
         // A service's name hides that of containers.
         records.retain(|record| record.name != service.name);
         records.extend(service.addresses.iter().map(|cidr| Record {

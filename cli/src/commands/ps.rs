@@ -133,7 +133,7 @@ fn is_among(container: &Container, found: &Resolved<'_>) -> bool {
     let has_any = |addresses: &[IpAddr]| addresses.iter().any(|addr| container.addresses.contains(addr));
     match found {
         Resolved::Addresses(addresses) => has_any(addresses),
-        Resolved::Service(service) => has_any(&service.info.backends),
+        Resolved::Service(service) => has_any(&service.backends),
         Resolved::Host(peer, _) => container.peer == *peer,
     }
 }

@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{
-    Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
-};
+use weft_api::service::{Balance, DRAINED, Port, Publication, Service, ServiceStatus};
 use weft_desired::manifest::Manifest;
 use weft_desired::service::{check_clients, parse_address, parse_clients};
 use weft_engines::attach::health_override::set_health;
@@ -101,9 +99,9 @@ pub struct AddServiceArgs {
 pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> CommandResult {
     match command {
         ServiceCommand::Add(args) => {
-            let service =
-                Service { name: args.name, ports: args.ports, labels: labels(args.labels)?, addresses: args.addresses };
-            let publish = if args.publish.is_empty() {
+            let mut service = Service::new(args.name, args.ports, labels(args.labels)?);
+            service.addresses = args.addresses;
+            service.publish = if args.publish.is_empty() {
                 None
             } else {
                 Some(Publication {
@@ -113,18 +111,16 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Command
                     interface: args.publish_interface,
                 })
             };
-            let mut options = Options::default();
             for clients in args.publish_from {
                 if let Err(advice) = check_clients(clients) {
                     caller.output.note(&format!("{clients} admits all of {}: {advice}", clients.subnet()));
                 }
-                options.publish_from.push(clients.subnet());
+                service.options.publish_from.push(clients.subnet());
             }
-            options.publish_local = args.publish_local;
-            options.balance = args.balance;
-            let request = WithOptions { options, service: Definition { service, publish } };
-            caller.announce_manifests(vec![Manifest::Service(request.clone()).to_json()], false).await?;
-            let added = caller.client.define_service_with_options(&request).await?;
+            service.options.publish_local = args.publish_local;
+            service.options.balance = args.balance;
+            caller.announce_manifests(vec![Manifest::Service(service.clone()).to_json()], false).await?;
+            let added = caller.client.apply_service(&service).await?;
             MissedHosts::note(caller, "services").await;
             let added = [added];
             caller.list(&added, &table(&added))
@@ -159,17 +155,17 @@ async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Co
 }
 
 async fn list(caller: &mut Caller) -> CommandResult {
-    let services = caller.client.services_with_options().await?.services;
+    let services = caller.client.services().await?.services;
     caller.list(&services, &table(&services))
 }
 
 async fn show(caller: &mut Caller, name: &str) -> CommandResult {
-    let all = caller.client.services_with_options().await?.services;
+    let all = caller.client.services().await?.services;
     let missing = format!("there is no service {name}: `weft service list` lists the existing ones");
-    let found = all.into_iter().find(|entry| entry.service.info.service.name == name).ok_or(NotFoundError(missing))?;
+    let found = all.into_iter().find(|entry| entry.service.name == name).ok_or(NotFoundError(missing))?;
     let names = Names::read(&caller.client).await?;
 
-    let rows = found.service.info.backends.iter().map(|address| {
+    let rows = found.backends.iter().map(|address| {
         let container = names.container_at(*address);
         let name = container.map(|container| container.display_name(&names.nodes));
         let host = container.map(|container| container.host.as_str());
@@ -181,19 +177,19 @@ async fn show(caller: &mut Caller, name: &str) -> CommandResult {
     caller.show(&found, |_| joined(tables.iter().map(|table| table.text(with_headings)), "\n"))
 }
 
-fn table(services: &[WithOptions<ServiceStatus>]) -> Table {
+fn table(services: &[ServiceStatus]) -> Table {
     let headings = &["NAME", "ADDRESS", "PORTS", "SELECTOR", "BACKENDS"];
-    let rows = services.iter().map(|entry| (row(&entry.service, &entry.options), entry.service.info.trouble.clone()));
+    let rows = services.iter().map(|entry| (row(entry), entry.trouble.clone()));
     Table::with_notes(headings, rows)
 }
 
-fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
-    let info = &status.info;
-    let service = &info.service;
+fn row(status: &ServiceStatus) -> Vec<String> {
+    let service = &status.service;
+    let options = &service.options;
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
-    let containers = count(info.backend_count(), "container");
-    let published = status.publish.as_ref().map(|publish| {
+    let containers = count(status.backend_count(), "container");
+    let published = service.publish.as_ref().map(|publish| {
         let place = match (publish.address, &status.carrier) {
             (Some(addr), Some(active_host)) => format!("{addr}, carried by {}", active_host.nickname),
             (Some(addr), None) => addr.to_string(),
@@ -252,7 +248,7 @@ mod tests {
         let info = json!([{
             "service": service, "since": 1, "backends": ["10.32.0.1", "fd57::1"], "trouble": ["it is slow"],
         }]);
-        let infos: Vec<WithOptions<ServiceStatus>> = serde_json::from_value(info).unwrap();
+        let infos: Vec<ServiceStatus> = serde_json::from_value(info).unwrap();
         assert_eq!(
             table(&infos).text(false),
             "web  10.32.0.9 fd57::9  80:8080/tcp  app=web  1 container\n  it is slow\n"

@@ -298,8 +298,6 @@ fn published_port<'a>(flow: &Flow, published: &[PublishedService<'a>]) -> Option
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use weft_api::service::Options;
-
     use weft_wire::Protocol;
 
     use super::*;
@@ -378,9 +376,9 @@ mod tests {
         let mut host = host(false);
         Arc::make_mut(&mut host.services.reachable.first_mut()[0]).port = Some("weftpl0".into());
         let publishing = host.services.host.as_mut().unwrap();
-        let mut options = Options::default();
-        options.publish_local = true;
-        publishing.services = vec![Arc::new(Service::clone(&publishing.services[0]).with_options(options))];
+        let mut spec = publishing.services[0].spec().clone();
+        spec.options.publish_local = true;
+        publishing.services = vec![Arc::new(Service::new(spec).unwrap())];
         publishing.docker_subnets = vec!["172.17.0.0/16".parse().unwrap()];
 
         let own = ["192.0.2.1".parse().unwrap()].into();

@@ -74,7 +74,7 @@ fn are_warning(world: &World) -> BTreeSet<bool> {
         .peers
         .iter()
         .filter_map(|peer| peer.up.as_ref())
-        .map(|up| up.status().service_view().describe("web").map(|web| web.service.info.trouble))
+        .map(|up| up.status().service_view().describe("web").map(|web| web.trouble))
         .map(|warnings| warnings.is_some_and(|warnings| warnings.iter().any(|why| why.contains("it is down"))))
         .collect()
 }

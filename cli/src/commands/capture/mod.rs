@@ -115,7 +115,7 @@ async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSe
         .iter()
         .filter(|mac| match &wanted {
             Some(Resolved::Addresses(addresses)) => has_any_address(mac, addresses),
-            Some(Resolved::Service(service)) => has_any_address(mac, &service.info.backends),
+            Some(Resolved::Service(service)) => has_any_address(mac, &service.backends),
             Some(Resolved::Host(peer, _)) => mac.peer == *peer,
             None => false,
         })

@@ -136,10 +136,7 @@ pub(super) async fn run(caller: &mut Caller, command: PolicyCommand) -> CommandR
         PolicyCommand::Test(args) => test_policies(caller, &args).await,
         PolicyCommand::Denied => {
             let denied = caller.client.denied_traffic().await?;
-            let ingress = match caller.client.services_with_options().await {
-                Err(error) if error.is_not_found() => BTreeMap::new(),
-                found => found?.ingress,
-            };
+            let ingress = caller.client.services().await?.ingress;
             caller.list(&denied.flows, &denied_flows(&denied.flows, &ingress, &Names::read(&caller.client).await?))
         }
     }

@@ -203,9 +203,7 @@ impl<'a> Trace<'a> {
         let name = &sender.name;
         let on_weft = match self.names.find(&sender.addresses, target).await {
             Ok(Resolved::Addresses(addresses)) => Ok(addresses),
-            Ok(Resolved::Service(service)) => {
-                Ok(service.info.service.addresses.iter().map(|cidr| cidr.addr()).collect())
-            }
+            Ok(Resolved::Service(service)) => Ok(service.service.addresses.iter().map(|cidr| cidr.addr()).collect()),
             Ok(Resolved::Host(..)) => Err(anyhow::anyhow!(host_instead_of_container_message(target))),
             Err(error) => Err(error),
         };
@@ -325,7 +323,7 @@ impl<'a> Trace<'a> {
 
     /// Tries each backend of a service, and then its address.
     async fn trace_service(&mut self, service: &'a ServiceStatus, address: IpAddr) -> CommandResult {
-        let name = service.info.service.name.as_str();
+        let name = service.service.name.as_str();
         let (backends, port) = match self.names.backends(service, self.port.as_ref()) {
             Ok(found) => found,
             Err(why) => return blocked(self.this_host, why),
@@ -347,7 +345,7 @@ impl<'a> Trace<'a> {
             let from = self.route(address)?;
             let connected = self.sender.connect((from, 0).into(), (address, port.port).into(), CONNECT_TIMEOUT).await;
             if let Err(error) = connected {
-                let faults = joined(service.info.trouble.iter().map(|why| format!("; {why}")), "");
+                let faults = joined(service.trouble.iter().map(|why| format!("; {why}")), "");
                 return blocked(
                     self.this_host,
                     format!("the address of the service, {address}, does not accept the connection ({error}){faults}"),

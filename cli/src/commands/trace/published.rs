@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use weft_api::Client;
 use weft_api::inspection::Inspect;
 use weft_api::policy::TestPolicies;
-use weft_api::service::{Options, Port, ServiceStatus, ServicesWithOptions};
+use weft_api::service::{Port, ServiceStatus, Services};
 use weft_linux::container::listeners::no_listener;
 
 use super::MAX_TRIED_CONTAINERS;
@@ -39,7 +39,6 @@ pub(super) struct OutsideTrace<'a> {
 struct Entrance<'a> {
     host: String,
     service: &'a ServiceStatus,
-    options: &'a Options,
     /// The published port, whose target is a port of the service.
     port: Port,
 }
@@ -52,10 +51,11 @@ impl OutsideTrace<'_> {
                 self.from
             );
         };
-        let all = self.client.services_with_options().await?;
+        let all = self.client.services().await?;
         let entrance = self.entrance(&all, &to.target, protocol, *number).await?;
-        let Entrance { host, service, options, port } = &entrance;
-        let name = &service.info.service.name;
+        let Entrance { host, service: status, port } = &entrance;
+        let name = &status.service.name;
+        let options = &status.service.options;
         self.steps.pass(host, format!("port {number}/{protocol} is published for the service {name}; routes and firewalls on the way from {} are not tried", self.from));
         if !options.publish_from.is_empty() && !options.publish_from.iter().any(|subnet| subnet.contains(self.from)) {
             let admitted = joined(&options.publish_from, ", ");
@@ -64,7 +64,7 @@ impl OutsideTrace<'_> {
 
         let source = self.source(&all, &entrance)?;
         let (backends, inner) =
-            self.names.backends(service, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
+            self.names.backends(status, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
         let mut backends: Vec<IpAddr> =
             backends.iter().copied().filter(|backend| backend.is_ipv4() == source.is_ipv4()).collect();
         if options.publish_local {
@@ -88,7 +88,7 @@ impl OutsideTrace<'_> {
     /// address.
     async fn entrance<'s>(
         &self,
-        all: &'s ServicesWithOptions,
+        all: &'s Services,
         target: &str,
         protocol: &str,
         number: u16,
@@ -123,14 +123,11 @@ impl OutsideTrace<'_> {
             else {
                 continue;
             };
-            let active_host = entry.service.carrier.as_ref().map(|active| &active.nickname);
+            let active_host = entry.carrier.as_ref().map(|active| &active.nickname);
             let Some(host) = host.as_ref().map(|[nickname, _]| nickname).or(active_host) else {
-                return blocked(
-                    this_host,
-                    format!("no host has the address {target}: {}", entry.service.info.trouble.join("; ")),
-                );
+                return blocked(this_host, format!("no host has the address {target}: {}", entry.trouble.join("; ")));
             };
-            return Ok(Entrance { host: host.clone(), service: &entry.service, options: &entry.options, port });
+            return Ok(Entrance { host: host.clone(), service: entry, port });
         }
         blocked(
             host.as_ref().map_or(this_host, |[nickname, _]| nickname),
@@ -175,12 +172,12 @@ impl OutsideTrace<'_> {
     }
 
     /// Returns the source address with which the client's traffic arrives at backends.
-    fn source(&self, all: &ServicesWithOptions, entrance: &Entrance<'_>) -> anyhow::Result<IpAddr> {
-        let info = &entrance.service.info;
+    fn source(&self, all: &Services, entrance: &Entrance<'_>) -> anyhow::Result<IpAddr> {
+        let service = &entrance.service.service;
         let ingress = all.ingress.iter().find(|(address, host)| {
             **host == entrance.host
                 && address.is_ipv4() == self.from.is_ipv4()
-                && info.service.addresses.iter().any(|own| own.contains(**address))
+                && service.addresses.iter().any(|own| own.contains(**address))
         });
         let Some((ingress, _)) = ingress else {
             return blocked(
@@ -188,7 +185,7 @@ impl OutsideTrace<'_> {
                 "it has published no ingress address for this client's IP version: it is down or has a scope, or `weft status` there says why",
             );
         };
-        Ok(if entrance.options.publish_local { self.from } else { *ingress })
+        Ok(if service.options.publish_local { self.from } else { *ingress })
     }
 
     /// Checks that a backend's policies admit the client, and that the backend is reachable and listens.

@@ -196,8 +196,8 @@ async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAdd
         match names.find(&[], who).await? {
             Resolved::Addresses(addresses) => all.extend(addresses),
             Resolved::Service(service) => {
-                all.extend(service.info.service.addresses.iter().map(|cidr| cidr.addr()));
-                all.extend(&service.info.backends);
+                all.extend(service.service.addresses.iter().map(|cidr| cidr.addr()));
+                all.extend(&service.backends);
             }
             Resolved::Host(..) => bail!(host_instead_of_container_message(who)),
         }

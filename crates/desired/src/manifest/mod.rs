@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_api::Cidr;
 use weft_api::gateway::Gateway;
-use weft_api::service::{Definition, Port, WithOptions};
+use weft_api::service::{Port, Service};
 
 use crate::policy::{ManifestError, Policy, Rejected};
 
@@ -24,7 +24,7 @@ pub enum Manifest {
     /// A network policy.
     Policy(Policy),
     /// A service.
-    Service(WithOptions<Definition>),
+    Service(Service),
     /// A gateway.
     Gateway(Gateway),
     /// A host, and the namespaces to which its containers are limited.
@@ -69,7 +69,7 @@ impl Manifest {
     /// Gives a service or gateway its addresses in the network.
     pub fn set_addresses(&mut self, addresses: Vec<Cidr>) {
         match self {
-            Self::Service(whole) => whole.service.service.addresses = addresses,
+            Self::Service(service) => service.addresses = addresses,
             Self::Gateway(gateway) => gateway.inner = addresses.first().copied(),
             Self::Policy(_) | Self::Scope(..) | Self::Name(_) => {}
         }
@@ -79,7 +79,7 @@ impl Manifest {
     pub fn title(&self) -> String {
         match self {
             Self::Policy(policy) => format!("policy {}", policy.id),
-            Self::Service(whole) => format!("service {}", whole.service.service.name),
+            Self::Service(service) => format!("service {}", service.name),
             Self::Gateway(gateway) => format!("gateway {}", gateway.name),
             Self::Scope(host, _) => format!("scope {host}"),
             Self::Name(outside) => format!("name {}", outside.name),
@@ -90,7 +90,7 @@ impl Manifest {
     pub fn to_json(&self) -> Value {
         let (kind, name, spec) = match self {
             Self::Policy(policy) => return policy.to_json(),
-            Self::Service(whole) => ("Service", &whole.service.service.name, service_spec(whole)),
+            Self::Service(service) => ("Service", &service.name, service_spec(service)),
             Self::Gateway(gateway) => ("Gateway", &gateway.name, gateway_spec(gateway)),
             Self::Scope(host, namespaces) => ("Scope", host, json!({ "namespaces": namespaces })),
             Self::Name(outside) => ("Name", &outside.name, json!({ "addresses": outside.addresses })),
@@ -99,8 +99,9 @@ impl Manifest {
     }
 }
 
-fn service_spec(WithOptions { options, service: Definition { service, publish } }: &WithOptions<Definition>) -> Value {
-    let publish = publish.as_ref().map(|publish| {
+fn service_spec(service: &Service) -> Value {
+    let options = &service.options;
+    let publish = service.publish.as_ref().map(|publish| {
         without_defaults(json!({
             "ports": ports(&publish.ports),
             "hosts": publish.hosts,

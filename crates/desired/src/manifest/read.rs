@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde_json::Value;
 use weft_api::gateway::Gateway;
-use weft_api::service::{Definition, Options, Publication, Service, WithOptions};
+use weft_api::service::{Options, Publication, Service};
 
 use super::{API_VERSION, Manifest, OutsideName};
 use crate::policy::field::{Field, Origin, ReadResult};
@@ -37,19 +37,14 @@ pub(super) fn manifest(document: &Value) -> ReadResult<Manifest> {
 fn service(name: &Field<'_>, spec: &Field<'_>) -> ReadResult<Manifest> {
     let [ports, selector, addresses, balance, publish] =
         spec.fields(["ports", "labels", "addresses", "balance", "publish"])?;
-    let service = Service {
-        name: name.text()?.to_owned(),
-        ports: ports.parsed_list()?,
-        labels: labels(&selector)?,
-        addresses: addresses.list(|address| address.parsed(service::parse_address))?,
-    };
-    let mut options = Options::default();
-    options.balance = optional(&balance)?.unwrap_or_default();
-    let definition = Definition { service, publish: publish.optional(|publish| publication(publish, &mut options))? };
-    service::check(&definition).map_err(|error| {
+    let mut service = Service::new(name.text()?.to_owned(), ports.parsed_list()?, labels(&selector)?);
+    service.addresses = addresses.list(|address| address.parsed(service::parse_address))?;
+    service.options.balance = optional(&balance)?.unwrap_or_default();
+    service.publish = publish.optional(|publish| publication(publish, &mut service.options))?;
+    service::check(&service).map_err(|error| {
         if matches!(error, service::ServiceError::Name(_)) { name.error(error) } else { spec.error(error) }
     })?;
-    Ok(Manifest::Service(WithOptions { options, service: definition }))
+    Ok(Manifest::Service(service))
 }
 
 fn publication(publish: &Field<'_>, options: &mut Options) -> ReadResult<Publication> {

@@ -13,8 +13,6 @@ use weft_api::service as api;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: api::Service,
-    publication: Option<api::Publication>,
-    options: api::Options,
 }
 
 /// The reason why a service's definition is invalid.
@@ -47,49 +45,33 @@ pub enum ServiceError {
 
 impl Service {
     /// Validates a service's definition, including its addresses.
-    pub fn new(definition: api::Definition) -> Result<Self, ServiceError> {
-        check(&definition)?;
-        let spec = definition.service;
-        let publication = definition.publish;
-
+    pub fn new(mut spec: api::Service) -> Result<Self, ServiceError> {
+        check(&spec)?;
         let ipv4_count = spec.addresses.iter().filter(|cidr| cidr.addr().is_ipv4()).count();
         let ipv6_count = spec.addresses.len() - ipv4_count;
         if spec.addresses.is_empty() || ipv4_count > 1 || ipv6_count > 1 {
             return Err(ServiceError::Addresses);
         }
-        if let Some(floating) = publication.as_ref().and_then(|publication| publication.address) {
+        if let Some(floating) = spec.publish.as_ref().and_then(|publication| publication.address) {
             let same_family_count = if floating.is_ipv4() { ipv4_count } else { ipv6_count };
             if same_family_count == 0 {
                 return Err(ServiceError::Family(floating));
             }
         }
-        Ok(Self { spec, publication, options: api::Options::default() })
-    }
-
-    /// Returns the service with these options.
-    #[must_use]
-    pub fn with_options(mut self, mut options: api::Options) -> Self {
-        for subnet in &mut options.publish_from {
+        for subnet in &mut spec.options.publish_from {
             *subnet = subnet.subnet();
         }
-        self.options = options;
-        self
+        Ok(Self { spec })
     }
 
     /// Returns the service's options for balancing and publishing.
     pub fn options(&self) -> &api::Options {
-        &self.options
-    }
-
-    /// Returns the whole definition from which the service was made.
-    pub fn definition(&self) -> api::WithOptions<api::Definition> {
-        let service = api::Definition { service: self.spec.clone(), publish: self.publication.clone() };
-        api::WithOptions { options: self.options.clone(), service }
+        &self.spec.options
     }
 
     /// Returns whether the service's published ports admit a client with this address.
     pub fn admits(&self, client: IpAddr) -> bool {
-        let subnets = &self.options.publish_from;
+        let subnets = &self.spec.options.publish_from;
         subnets.is_empty() || subnets.iter().any(|subnet| subnet.contains(client))
     }
 
@@ -99,19 +81,20 @@ impl Service {
     pub fn to_closed(&self) -> Self {
         let mut closed = self.clone();
         closed.spec.ports.clear();
-        closed.publication = None;
-        closed.options = api::Options::default();
+        closed.spec.publish = None;
+        closed.spec.options = api::Options::default();
         closed
     }
 
     /// Returns the settings with which the service is published to clients outside the network, if it is.
     pub fn publication(&self) -> Option<&api::Publication> {
-        self.publication.as_ref()
+        self.spec.publish.as_ref()
     }
 
     /// Returns the service's published ports, each with the port of the backends as its target.
     pub fn published_ports(&self) -> impl Iterator<Item = api::Port> {
-        self.publication
+        self.spec
+            .publish
             .iter()
             .flat_map(|publication| &publication.ports)
             .filter_map(|port| Some(api::Port { target: service_port(port, &self.spec)?.target, ..*port }))
@@ -143,8 +126,7 @@ impl Service {
 }
 
 /// Validates everything except the addresses, which may not be allocated yet.
-pub fn check(definition: &api::Definition) -> Result<(), ServiceError> {
-    let spec = &definition.service;
+pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
     if !is_name(&spec.name) {
         return Err(ServiceError::Name(spec.name.clone()));
     }
@@ -152,7 +134,7 @@ pub fn check(definition: &api::Definition) -> Result<(), ServiceError> {
     if spec.labels.is_empty() {
         return Err(ServiceError::NoLabel);
     }
-    if let Some(api::Publication { ports, .. }) = &definition.publish {
+    if let Some(api::Publication { ports, .. }) = &spec.publish {
         check_ports(ports)?;
         if let Some(port) = ports.iter().find(|port| service_port(port, spec).is_none()) {
             return Err(ServiceError::NoSuchPort(*port));

@@ -24,8 +24,7 @@ impl Peer {
     /// Chooses the addresses that a manifest's object gets in the network, once [`Self::prepare`] has replied.
     pub fn choose_addresses(&self, manifest: &Manifest) -> Result<Vec<ChosenAddress>, Failure> {
         let mut chosen = match manifest {
-            Manifest::Service(whole) => {
-                let spec = &whole.service.service;
+            Manifest::Service(spec) => {
                 let current = self.status().service(&spec.name);
                 let before = current.as_ref().map_or(&[][..], |service| &service.spec().addresses);
                 selection::of_service(spec, before, &self.selected(&spec.labels))?
@@ -95,10 +94,10 @@ impl Peer {
             spec.inner = self.new_addresses(&Manifest::Gateway(spec.clone()), now)?.pop();
             return self.objects.amend(&[Gateway::new(spec).ok()?]).ok();
         }
-        let mut whole = self.objects.get::<Service>(id)?.definition();
-        whole.service.service.addresses.clear();
-        whole.service.service.addresses = self.new_addresses(&Manifest::Service(whole.clone()), now)?;
-        self.objects.amend(&[Service::new(whole.service).ok()?.with_options(whole.options)]).ok()
+        let mut spec = self.objects.get::<Service>(id)?.spec().clone();
+        spec.addresses.clear();
+        spec.addresses = self.new_addresses(&Manifest::Service(spec.clone()), now)?;
+        self.objects.amend(&[Service::new(spec).ok()?]).ok()
     }
 
     fn new_addresses(&mut self, manifest: &Manifest, now: Now) -> Option<Vec<Cidr>> {

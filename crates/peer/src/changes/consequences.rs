@@ -295,7 +295,7 @@ impl Plan {
     /// Returns a note for each host that a manifest names and that nobody knows.
     fn unknown_hosts(&self, manifest: &Manifest) -> Vec<String> {
         let named = match manifest {
-            Manifest::Service(whole) => whole.service.publish.as_ref().map_or(&[][..], |publish| &publish.hosts),
+            Manifest::Service(service) => service.publish.as_ref().map_or(&[][..], |publish| &publish.hosts),
             Manifest::Gateway(gateway) => &gateway.hosts,
             Manifest::Policy(_) | Manifest::Scope(..) | Manifest::Name(_) => &[],
         };

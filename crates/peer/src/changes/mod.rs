@@ -60,7 +60,7 @@ impl Peer {
         for manifest in manifests {
             match manifest {
                 Manifest::Policy(policy) => keys.extend(label_keys([policy].into_iter())),
-                Manifest::Service(whole) => keys.extend(whole.service.service.labels.keys().map(String::as_str)),
+                Manifest::Service(service) => keys.extend(service.labels.keys().map(String::as_str)),
                 Manifest::Gateway(gateway) => keys.extend(gateway.labels.keys().map(String::as_str)),
                 Manifest::Scope(..) | Manifest::Name(_) => {}
             }
@@ -177,9 +177,7 @@ impl Peer {
     fn add_to(&self, batch: &mut Batch, manifest: Manifest) -> Result<(), Failure> {
         match manifest {
             Manifest::Policy(policy) => batch.policies.push(policy),
-            Manifest::Service(whole) => {
-                batch.services.push(Service::new(whole.service).map_err(Failure::bad)?.with_options(whole.options))
-            }
+            Manifest::Service(service) => batch.services.push(Service::new(service).map_err(Failure::bad)?),
             Manifest::Gateway(gateway) => batch.gateways.push(Gateway::new(gateway).map_err(Failure::bad)?),
             Manifest::Name(name) => batch.names.push(name),
             Manifest::Scope(text, namespaces) => {

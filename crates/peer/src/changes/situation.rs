@@ -92,7 +92,7 @@ impl Situation {
     /// Returns all that admins have set up, by title.
     pub(super) fn manifests(&self) -> BTreeMap<String, Manifest> {
         let mut all = Vec::from_iter(self.policies.iter().map(|policy| Manifest::Policy(Policy::clone(policy))));
-        all.extend(self.services.iter().map(|service| Manifest::Service(service.definition())));
+        all.extend(self.services.iter().map(|service| Manifest::Service(service.spec().clone())));
         all.extend(self.gateways.iter().map(|gateway| Manifest::Gateway(gateway.spec().clone())));
         all.extend(self.outside_names.iter().map(|name| Manifest::Name(OutsideName::clone(name))));
         for (scope, host) in self.scopes.values() {

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_api::service::WithOptions;
 use weft_desired::service::Service;
 use weft_dns::{Domain, FixedName, Name};
 use weft_gossip::Kind;
@@ -22,12 +21,11 @@ impl Object for Service {
 
     fn encode(&self) -> String {
         // Every field can be represented in JSON.
-        serde_json::to_string(&self.definition()).unwrap_or_default()
+        serde_json::to_string(self.spec()).unwrap_or_default()
     }
 
     fn decode(manifest: &str) -> Option<Self> {
-        let WithOptions { options, service } = serde_json::from_str(manifest).ok()?;
-        Some(Self::new(service).ok()?.with_options(options))
+        Self::new(serde_json::from_str(manifest).ok()?).ok()
     }
 
     fn addresses(&self) -> Vec<Cidr> {

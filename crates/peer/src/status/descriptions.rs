@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::gateway::GatewayInfo;
 use weft_api::policy::{DeniedBy, PolicyInfo};
-use weft_api::service::{ServiceInfo, ServiceStatus, WithOptions};
+use weft_api::service::ServiceStatus;
 use weft_desired::policy::{Container, ContainerList, Denied, Packet, PolicyId, Verdict, compile};
 use weft_desired::service::{ServiceBackends, address_conflict_warning, balance};
 
@@ -119,17 +119,13 @@ impl GatewayView {
 
 impl ServiceView {
     /// Describes all services.
-    pub fn describe_all(&self) -> Vec<WithOptions<ServiceStatus>> {
-        self.services.iter().map(|state| self.with_options(state)).collect()
+    pub fn describe_all(&self) -> Vec<ServiceStatus> {
+        self.services.iter().map(|state| self.status(state)).collect()
     }
 
     /// Describes the service with this name, if there is one.
-    pub fn describe(&self, name: &str) -> Option<WithOptions<ServiceStatus>> {
-        self.services.iter().find(|state| state.service.spec().name == name).map(|state| self.with_options(state))
-    }
-
-    fn with_options(&self, state: &ServiceState) -> WithOptions<ServiceStatus> {
-        WithOptions { options: state.service.options().clone(), service: self.status(state) }
+    pub fn describe(&self, name: &str) -> Option<ServiceStatus> {
+        self.services.iter().find(|state| state.service.spec().name == name).map(|state| self.status(state))
     }
 
     fn status(&self, state: &ServiceState) -> ServiceStatus {
@@ -154,17 +150,13 @@ impl ServiceView {
         errors.extend_from_slice(&self.errors);
         errors.extend(address_conflict_warning(service, self.services.iter().map(|other| &other.service)));
 
-        ServiceStatus {
-            info: ServiceInfo {
-                service: spec.clone(),
-                since: state.since.unwrap_or_default(),
-                backends: balanced.backends,
-                trouble: errors,
-            },
-            declared: state.since.is_none(),
-            publish: service.publication().cloned(),
-            carrier: state.active_host.clone(),
-        }
+        let mut status = ServiceStatus::new(spec.clone());
+        status.since = state.since.unwrap_or_default();
+        status.backends = balanced.backends;
+        status.trouble = errors;
+        status.declared = state.since.is_none();
+        status.carrier.clone_from(&state.active_host);
+        status
     }
 }
 

@@ -227,7 +227,7 @@ impl DeclaredServices {
             .zip(values)
             .filter_map(|(key, value)| Some((key.to_owned(), value.cloned()?)))
             .collect();
-        if definitions.iter().any(|(_, other)| other.service != chosen.service) {
+        if definitions.iter().any(|(_, other)| other.ports != chosen.ports) {
             *problem = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", labels.get(PORTS_LABEL)?));
         } else if definitions.iter().any(|(_, other)| other.options != chosen.options) {
             *problem = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.options.balance));
@@ -308,27 +308,22 @@ impl DeclaredServices {
 }
 
 /// Parses the service that these labels declare, without addresses.
-fn definition(name: &str, labels: &Labels) -> Result<api::WithOptions<api::Definition>, String> {
+fn definition(name: &str, labels: &Labels) -> Result<api::Service, String> {
     let ports = labels.get(PORTS_LABEL).ok_or_else(|| format!("give them {PORTS_LABEL} too, such as 80:8080"))?;
-    let service = api::Definition::from(api::Service {
-        name: name.to_owned(),
-        ports: parse_list(ports)?,
-        labels: Labels::from([(NAME_LABEL.to_owned(), name.to_owned())]),
-        addresses: Vec::new(),
-    });
+    let selector = Labels::from([(NAME_LABEL.to_owned(), name.to_owned())]);
+    let mut service = api::Service::new(name.to_owned(), parse_list(ports)?, selector);
     check(&service).map_err(|error| error.to_string())?;
-    let mut options = api::Options::default();
     if let Some(balance) = labels.get(BALANCE_LABEL).filter(|balance| !balance.is_empty()) {
-        options.balance = balance.parse().map_err(|error| format!("{BALANCE_LABEL}: {error}"))?;
+        service.options.balance = balance.parse().map_err(|error| format!("{BALANCE_LABEL}: {error}"))?;
     }
-    Ok(api::WithOptions { options, service })
+    Ok(service)
 }
 
 /// Builds the service that these labels declare, at these addresses.
 fn service(name: &str, labels: &Labels, addresses: &[Cidr]) -> Result<Service, String> {
-    let api::WithOptions { options, service: mut definition } = definition(name, labels)?;
-    definition.service.addresses = addresses.to_vec();
-    Ok(Service::new(definition).map_err(|error| error.to_string())?.with_options(options))
+    let mut definition = definition(name, labels)?;
+    definition.addresses = addresses.to_vec();
+    Service::new(definition).map_err(|error| error.to_string())
 }
 
 /// Returns the lowest subnet of each family that the local containers are in.
