@@ -31,8 +31,6 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_api::codes::WithCodes;
-use weft_api::service::ServiceStatuses;
 use weft_api::{Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, PasswordOrigin, Peer, Pending};
 use weft_router::Psk;
@@ -154,7 +152,7 @@ async fn wrong_method(method: Method) -> (StatusCode, Refusal) {
     (StatusCode::METHOD_NOT_ALLOWED, Refusal(Failure::bad(why)))
 }
 
-async fn report(daemon: &Handle) -> Reply<WithCodes<Report>> {
+async fn report(daemon: &Handle) -> Reply<Report> {
     Ok(daemon.call(|daemon, now| daemon.report(now)).await?)
 }
 
@@ -162,7 +160,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
     let overview = Overview::new(
         report(&daemon).await?,
         diagnosis::containers(State(daemon.clone())).await?.0.containers,
-        ServiceStatuses { services: services::statuses(&daemon).await? },
+        services::statuses(&daemon).await?,
         gateways::list(State(daemon.clone())).await?.0,
         policies::policies(State(daemon.clone())).await?.0,
         daemon.call(|daemon, now| daemon.peer.status().roster(now)).await?.hosts,

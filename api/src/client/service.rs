@@ -2,44 +2,18 @@
 
 use hyper::Method;
 
-use super::{Called, Client, NO_BODY, default_if_unsupported};
-use crate::service::{
-    Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services, ServicesWithOptions,
-    SetHealth, WithOptions,
-};
+use super::{Called, Client, NO_BODY};
+use crate::service::{HealthSet, Service, ServiceStatus, Services, SetHealth};
 use crate::{ContainerId, routes};
 
 impl Client {
-    /// Returns all services with their backends. [`Self::services_with_options`] is the current call.
+    /// Returns all services with their backends.
     pub async fn services(&self) -> Called<Services> {
         self.get(routes::SERVICES).await
     }
 
     /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
-    pub async fn apply_service(&self, service: &Service) -> Called<ServiceInfo> {
-        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
-    }
-
-    /// Returns all services with their backends and published ports. [`Self::services_with_options`] is the current call.
-    pub async fn service_statuses(&self) -> Called<ServiceStatuses> {
-        self.get(routes::SERVICES).await
-    }
-
-    /// Creates or replaces a service like [`Self::apply_service`], including its published ports.
-    pub async fn define_service(&self, service: &Definition) -> Called<ServiceStatus> {
-        self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
-    }
-
-    /// Returns all services with their backends, published ports and options.
-    pub async fn services_with_options(&self) -> Called<ServicesWithOptions> {
-        self.get(routes::SERVICES).await
-    }
-
-    /// Creates or replaces a service like [`Self::apply_service`], including its published ports and options.
-    pub async fn define_service_with_options(
-        &self,
-        service: &WithOptions<Definition>,
-    ) -> Called<WithOptions<ServiceStatus>> {
+    pub async fn apply_service(&self, service: &Service) -> Called<ServiceStatus> {
         self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 
@@ -48,11 +22,10 @@ impl Client {
         self.fetch_from_peers(Method::PUT, routes::BACKEND, request).await
     }
 
-    /// Waits up to a few seconds until a local container can reach services. Does not wait if the router does not
-    /// support services.
+    /// Waits up to a few seconds until a local container can reach services.
     pub async fn reach_services(&self, container: &ContainerId) -> Called<()> {
         let path = routes::service_client(container);
-        default_if_unsupported(self.send(Method::GET, &path, NO_BODY).await)
+        self.send(Method::GET, &path, NO_BODY).await
     }
 
     /// Removes a service on all hosts.

@@ -78,7 +78,7 @@ fn a_host_that_learns_late_of_a_revocation_spreads_no_change_of_the_revoked_host
     let drop_control = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
                 add rule inet late in ip saddr 198.18.0.1 meta l4proto tcp drop";
     lab.ok("host2", &["nft", drop_control]);
-    let revoke = ["timeout", "-s", "KILL", "2", "weft", "revoke", "host3"];
+    let revoke = ["timeout", "-s", "KILL", "2", "weft", "host", "revoke", "host3"];
     assert_eq!(lab.exec("host1", &revoke).stdout.trim().len(), 26);
     tamper(&lab);
     wait_for_policies(&lab, "host2", &["foreign"]);
@@ -108,11 +108,11 @@ mod timed {
         lab.wait_for_ping("c4", "c2", PROPAGATION_TIMEOUT);
         let pings = start_pings(&lab);
 
-        let nobody = lab.exec("host1", &["weft", "revoke", "host9"]);
+        let nobody = lab.exec("host1", &["weft", "host", "revoke", "host9"]);
         assert!(nobody.failure(4).contains("no peer is called"));
-        let mistyped = lab.exec("host1", &["weft", "revoke", "02:00:00:00:00:99"]);
+        let mistyped = lab.exec("host1", &["weft", "host", "revoke", "02:00:00:00:00:99"]);
         assert!(mistyped.failure(4).contains("nobody was revoked"));
-        let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "revoke", "host4"]);
+        let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "host", "revoke", "host4"]);
         assert_eq!(code, Some(0), "{stderr}");
         let new = stdout.trim().to_owned();
         assert_eq!(new.len(), 26, "{stdout}");

@@ -25,7 +25,7 @@ fn declare(world: &mut World, n: usize) -> usize {
         engine: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
         operator: None,
     };
-    world.command(n, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
+    world.command(n, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels));
     world.run_secs(2);
     c
 }
@@ -74,7 +74,7 @@ fn are_warning(world: &World) -> BTreeSet<bool> {
         .peers
         .iter()
         .filter_map(|peer| peer.up.as_ref())
-        .map(|up| up.status().service_view().describe("web").map(|web| web.service.info.trouble))
+        .map(|up| up.status().service_view().describe("web").map(|web| web.trouble))
         .map(|warnings| warnings.is_some_and(|warnings| warnings.iter().any(|why| why.contains("it is down"))))
         .collect()
 }

@@ -1,4 +1,4 @@
-//! `weft capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
+//! `weft debug capture`: writes the frames of a container, or those sent to another host, to a file for Wireshark.
 
 pub(super) mod frames;
 mod pcapng;
@@ -115,7 +115,7 @@ async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSe
         .iter()
         .filter(|mac| match &wanted {
             Some(Resolved::Addresses(addresses)) => has_any_address(mac, addresses),
-            Some(Resolved::Service(service)) => has_any_address(mac, &service.info.backends),
+            Some(Resolved::Service(service)) => has_any_address(mac, &service.backends),
             Some(Resolved::Host(peer, _)) => mac.peer == *peer,
             None => false,
         })

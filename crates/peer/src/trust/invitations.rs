@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::info;
-use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_gossip::Kind;
 use weft_router::{Application, Psk, Target};
@@ -62,15 +61,14 @@ impl Trust {
     /// Creates an invitation with this random `secret`. Returns the edits that store it, and its token.
     pub(crate) fn invite(
         &self,
-        hosts: &InviteHosts,
+        request: &api::Invite,
         secret: [u8; 32],
         objects: &Objects,
         mesh: &Mesh,
         config: &MeshConfig,
         now: Now,
     ) -> Result<(Vec<Edit>, api::Invited), Failure> {
-        let request = &hosts.invite;
-        let scope = Scope::parse(&hosts.namespaces)?;
+        let scope = Scope::parse(&request.namespaces)?;
 
         let token = Token {
             network: weft_trust::Fingerprint::of(&self.state(objects)?.network_keys),
@@ -92,7 +90,7 @@ impl Trust {
             expires: token.expires,
             issuer,
             used_by: None,
-            is_ephemeral: hosts.ephemeral,
+            is_ephemeral: request.ephemeral,
             cancelled: None,
             scope,
         };
