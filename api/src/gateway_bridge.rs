@@ -24,11 +24,8 @@ pub struct Fault {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// The bridge has the link-local subnet of release 0.4.0.
-    LinkLocal {
-        /// A chain or set of the host's firewall that names this subnet, so that weft keeps the bridge.
-        named_in: Option<String>,
-    },
+    /// The bridge has a link-local subnet. The braces keep the JSON an object, as routers and plugins of 0.5.0 have it.
+    LinkLocal {},
     /// The bridge overlaps this subnet of a network on weft.
     Overlap(Cidr),
     /// The bridge has no IPv6, though containers on it have.
@@ -57,19 +54,16 @@ impl fmt::Display for Fault {
         let ports = self.ports.join(", ");
         f.write_str("Docker's bridge docker_gwbridge ")?;
         match &self.cause {
-            Cause::LinkLocal { named_in } => {
+            Cause::LinkLocal {} => {
                 f.write_str(
                     "has the subnet 169.254.128.0/20, which firewall rules for Docker's containers do not cover",
                 )?;
                 if !ports.is_empty() {
                     write!(f, ", so these ports may be open to everybody: {ports}")?;
                 }
-                if let Some(place) = named_in {
-                    write!(
-                        f,
-                        ". weft keeps it because {place} names that subnet: first make those rules cover Docker's address pools"
-                    )?;
-                }
+                f.write_str(
+                    ". If rules of your firewall name that subnet, first make them cover Docker's address pools",
+                )?;
             }
             Cause::Overlap(subnet) => {
                 write!(f, "overlaps {subnet} of a network on weft, whose containers cannot use both")?
@@ -101,5 +95,19 @@ impl fmt::Display for Fault {
             }
         }
         write!(f, ". To replace the bridge, {}", self.replacement)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_link_local_bridge_is_reported_in_the_form_of_release_0_5_0() {
+        let sent = json!({ "link_local": { "named_in": "the chain INPUT of the table filter" } });
+        assert_eq!(serde_json::from_value::<Cause>(sent).unwrap(), Cause::LinkLocal {});
+        assert_eq!(json!(Cause::LinkLocal {}), json!({ "link_local": {} }));
     }
 }

@@ -1,17 +1,14 @@
-//! The life of Docker's gateway bridge: its separation, its IPv6, and its replacement after release 0.4.0.
+//! The life of Docker's gateway bridge: its separation, its IPv6, and its replacement.
 
 use std::io::{self, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, thread};
 
 use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, PROPAGATION_TIMEOUT};
-use support::programs::release;
 use support::{ensure, eventually};
 
-use super::example::install_compose;
 use super::first_query::start;
 use super::hardened::{HOST, OUTSIDE, hardened_host};
 use super::names::hosts;
@@ -21,45 +18,31 @@ use super::projects::wait_for_text;
 const SUBNETS: &str = "docker network inspect -f '{{range .IPAM.Config}}{{.Subnet}} {{end}}end' docker_gwbridge";
 const CREATE: &str = "docker network create -d weft --ipam-driver weft";
 const SERVER: &str = "--stop-signal KILL busybox sh -c 'echo hello >/tmp/index.html; exec httpd -f -h /tmp'";
-const UPGRADE: &str = "install /run/next /usr/local/bin/weft && weft restart";
 /// The plugin's socket, below `/run`.
 const PLUGIN_SOCKET: &str = "docker/plugins/weft.sock";
 
 #[test]
-#[ignore = "needs release 0.4.0"]
-fn an_upgraded_host_that_follows_the_check_closes_its_port() {
+fn a_link_local_bridge_stays_and_keeps_containers_apart_until_the_owner_follows_the_check() {
     let bed = hardened_host("with_ufw; with_docker_user; ufw route delete allow to any port 80");
-    launch_0_4_0(&bed);
-    install_compose(&bed, HOST);
-    let project = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.4.0/compose");
-    bed.sh(HOST, &format!("cd {project}; docker compose up -d"));
+    let options = "--subnet 169.254.128.0/20 -o com.docker.network.bridge.name=docker_gwbridge";
+    bed.sh(HOST, &format!("docker network create {options} docker_gwbridge && weft launch && weft invite"));
+    wait_for_weft_network(&bed, HOST);
+    assert_eq!(remedy(&bed, "If rules of your firewall name that subnet"), "docker network rm docker_gwbridge");
+
+    bed.sh(HOST, &format!("docker run -d --name web --net weft -p 8081:80 {SERVER}"));
+    bed.sh(HOST, &format!("docker run -d --name db --net weft {SERVER}"));
     let from_public = "curl -sm2 --interface 203.0.113.9 10.77.0.1:8081";
     wait_for_text(&bed, OUTSIDE, from_public, "hello");
+    bed.sh(HOST, "nft list table bridge weft_gwbridge");
+    let db = bed.sh(HOST, r"docker exec db ip route | grep -oP 'src \K169\.254\.128\S+'");
+    bed.ok(HOST, &["ping", "-c1", db.trim()]);
+    assert!(bed.ping(HOST, "web", db.trim()).is_err());
 
-    let started = "docker inspect -f '{{.State.StartedAt}}' shop-web-1 shop-db-1";
-    let before = bed.sh(HOST, started);
-    bed.sh(HOST, UPGRADE);
-    let remedy = remedy(&bed, "may be open to everybody: 8081/tcp of shop-web-1");
-    assert_eq!(bed.sh(HOST, started), before);
-    assert_eq!(bed.sh(OUTSIDE, from_public), "hello\n");
-
-    bed.ok(HOST, &["sh", "-ec", &remedy]);
+    wait_for_text(&bed, HOST, "weft check | grep -o 'docker stop [^;]*'", "db");
+    bed.ok(HOST, &["sh", "-ec", &remedy(&bed, "may be open to everybody: 8081/tcp of web")]);
     wait_for_text(&bed, OUTSIDE, "curl -sm2 10.77.0.1:8081", "hello");
     assert_eq!(bed.sh(OUTSIDE, &format!("{from_public}; echo $?")), "28\n");
-    bed.wait_for_ping(HOST, "shop-web-1", "db");
-    wait_for_text(&bed, HOST, "weft check", "all is well");
-}
-
-#[test]
-#[ignore = "needs release 0.4.0"]
-fn an_unused_link_local_bridge_stays_only_while_the_owners_rules_name_it() {
-    let bed = Bed::up(1);
-    launch_0_4_0(&bed);
-    bed.sh(HOST, &format!("iptables -A INPUT -s 169.254.128.0/20 -j DROP && {UPGRADE}"));
-    assert_eq!(remedy(&bed, "the chain INPUT of the table filter names"), "docker network rm docker_gwbridge");
-    assert!(bed.sh(HOST, "docker run --rm --net weft busybox ip route").contains("via 169.254.128.1"));
-    bed.sh(HOST, "iptables -F INPUT");
-    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
+    bed.wait_for_ping(HOST, "web", "db");
     wait_for_text(&bed, HOST, "weft check", "all is well");
 }
 
@@ -145,49 +128,6 @@ fn a_reset_removes_the_bridge_that_the_plugin_is_just_creating() {
     assert!(!left.contains("gwbridge"), "{left}");
 }
 
-#[test]
-#[ignore = "needs release 0.4.0"]
-fn the_plugin_of_0_4_0_does_not_undo_the_replacement_of_its_bridge() {
-    let bed = Bed::up(1);
-    launch_0_4_0(&bed);
-    wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
-    relaunch_with_slower_plugin(&bed, "/run/next");
-    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
-    wait_for_text(&bed, HOST, "/run/next check", "all is well");
-}
-
-#[test]
-#[ignore = "needs release 0.4.0"]
-fn a_replaced_plugin_leaves_the_creation_of_the_bridge_to_that_of_0_4_0() {
-    let bed = hosts(1);
-    wait_for_text(&bed, HOST, SUBNETS, "172.18.0.0/16");
-    bed.sh(HOST, &format!("install {} /usr/local/bin/weft", release("0.4.0")));
-    relaunch_with_slower_plugin(&bed, "/usr/local/bin/weft");
-    bed.sh(HOST, "docker network rm docker_gwbridge");
-    wait_for_text(&bed, HOST, SUBNETS, "169.254.128.0/20");
-}
-
-/// Replaces the router by this program's, whose plugin would lose any race for the bridge against the running one.
-fn relaunch_with_slower_plugin(bed: &Bed, program: &str) {
-    start_relay(bed, |_| thread::sleep(Duration::from_millis(500)));
-    delay_exit_of_plugin(bed);
-    bed.sh(HOST, &format!("echo armed >/run/creation; weft stop && {program} launch --docker-socket /run/relay.sock"));
-}
-
-/// Makes the running plugin outlast its socket by three seconds, with a call that is incomplete until then.
-fn delay_exit_of_plugin(bed: &Bed) {
-    let socket = bed.disk(HOST).join("run").join(PLUGIN_SOCKET);
-    let inode = fs::metadata(&socket).unwrap().ino();
-    let mut call = UnixStream::connect(&socket).unwrap();
-    call.write_all(b"POST /Plugin.Activate HTTP/1.1\r\nHost: weft\r\nContent-Length: 2\r\n\r\n").unwrap();
-    thread::spawn(move || {
-        let is_replaced = || fs::metadata(&socket).is_ok_and(|file| file.ino() != inode);
-        eventually("the next plugin", COMMAND_TIMEOUT, || ensure(is_replaced(), "the socket is the same"));
-        thread::sleep(Duration::from_secs(3));
-        drop(call);
-    });
-}
-
 /// Relays calls from `/run/relay.sock` to Docker. Once `/run/creation` exists, the creation of a network waits for
 /// `hold`, which gets the host's `/run`, and that file shows the progress.
 fn start_relay(bed: &Bed, hold: fn(&Path)) {
@@ -219,12 +159,6 @@ fn relay_call(mut caller: UnixStream, run: &Path, hold: fn(&Path)) -> io::Result
         fs::write(&progress, "answered")?;
     }
     io::copy(&mut start[..length].chain(docker), &mut caller)
-}
-
-fn launch_0_4_0(bed: &Bed) {
-    bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", release("0.4.0")));
-    bed.sh(HOST, "weft launch && weft invite");
-    wait_for_weft_network(bed, HOST);
 }
 
 /// Waits until `weft check` fails with this text, and returns the commands that it prints.

@@ -5,7 +5,7 @@
 //! sees the bridge's ports, and only that of `inet` sees flows, so the first marks packets for the second.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use weft_api::Cidr;
 
@@ -35,11 +35,6 @@ const HAS_IPV6: u32 = 0x2000_0000;
 const TO_HOST: u8 = 0;
 /// The priority of the filters: before `br_netfilter` and the rules of Docker.
 const PRIORITY: i32 = -10;
-
-/// Returns the subnet that release 0.4.0 gives the bridge.
-pub fn link_local_subnet() -> Cidr {
-    Cidr::of(Ipv4Addr::new(169, 254, 128, 0).into(), 20)
-}
 
 /// The gateway bridge and its containers, as far as the host's tables depend on them.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::Cidr;
-pub use weft_desired::tables::gateway_bridge::{BRIDGE, Ipv6Limits, link_local_subnet};
+pub use weft_desired::tables::gateway_bridge::{BRIDGE, Ipv6Limits};
 use weft_desired::tables::gateway_bridge::{GatewayBridge, SEPARATION};
 
 use super::sandboxes::SandboxAlias;

@@ -23,7 +23,7 @@ const META_KEY: u16 = 2;
 const CT_KEY: u16 = 2;
 const FIB_FLAGS: u16 = 3;
 const MATCH_NAME: u16 = 1;
-pub(super) const TARGET_NAME: u16 = 1;
+const TARGET_NAME: u16 = 1;
 const IMMEDIATE_DATA: u16 = 2;
 
 /// A chain in any program's nftables table.

@@ -1,13 +1,11 @@
-//! Lists the addresses or interface names with which the rules of other programs compare packets, also by way of sets.
-
-use std::net::Ipv4Addr;
+//! Lists the interface names with which the rules of other programs compare packets, also by way of sets.
 
 use nix::errno::Errno;
 use nix::libc;
 
 use super::batch::{ELEMENT_KEY, LIST_ELEMENTS, RULE_CHAIN, RULE_EXPRESSIONS, TABLE};
 use super::error::Error;
-use super::foreign::{CMP_DATA, EXPRESSION_NAME, TARGET_NAME};
+use super::foreign::{CMP_DATA, EXPRESSION_NAME};
 use super::listing::{EXPRESSION_DATA, get};
 use super::message::{Attributes, DUMP, text};
 use super::socket::Socket;
@@ -20,14 +18,12 @@ const LOOKUP_SET: u16 = 1;
 pub(crate) struct Operands {
     pub(crate) table: String,
     pub(crate) chain: String,
-    /// The IPv4 addresses. A subnet or a range counts as its first address.
-    pub(crate) addresses: Vec<Ipv4Addr>,
-    /// The names of interfaces, without a wildcard at their end, and of the target of a rule of iptables.
+    /// The names of interfaces, without a wildcard at their end.
     pub(crate) names: Vec<String>,
 }
 
-/// Returns the operands of all rules outside weft's tables. Sets of addresses can be huge, and are read only on request.
-pub(crate) fn list(reads_address_sets: bool) -> Result<Vec<Operands>, Error> {
+/// Returns the operands of all rules outside weft's tables.
+pub(crate) fn list() -> Result<Vec<Operands>, Error> {
     let listed = Socket::open().and_then(|socket| {
         let mut all = Vec::new();
         for message in get(&socket, libc::NFT_MSG_GETTABLE, DUMP, 0, &[])?.messages() {
@@ -36,7 +32,7 @@ pub(crate) fn list(reads_address_sets: bool) -> Result<Vec<Operands>, Error> {
                 continue;
             }
             for rule in get(&socket, libc::NFT_MSG_GETRULE, DUMP, message.family(), &[&table])?.messages() {
-                all.push(read(&socket, rule.family(), rule.attributes(), reads_address_sets)?);
+                all.push(read(&socket, rule.family(), rule.attributes())?);
             }
         }
         Ok(all)
@@ -44,39 +40,24 @@ pub(crate) fn list(reads_address_sets: bool) -> Result<Vec<Operands>, Error> {
     listed.map_err(|errno| Error::unreadable("of other programs", errno))
 }
 
-fn read(socket: &Socket, family: u8, rule: Attributes<'_>, reads_address_sets: bool) -> Result<Operands, Errno> {
+fn read(socket: &Socket, family: u8, rule: Attributes<'_>) -> Result<Operands, Errno> {
     let mut operands = Operands { table: rule.text(TABLE), chain: rule.text(RULE_CHAIN), ..Operands::default() };
     let mut is_name = false;
     for (_, expression) in rule.get(RULE_EXPRESSIONS).iter() {
         let data = expression.get(EXPRESSION_DATA);
         let kind = expression.text(EXPRESSION_NAME);
         match kind.as_str() {
-            // A range has its start where a comparison has its value.
-            "cmp" | "range" => operands.add(read_value(data.get(CMP_DATA)), is_name),
-            "lookup" if is_name || reads_address_sets => {
+            "cmp" if is_name => operands.names.push(text(read_value(data.get(CMP_DATA)))),
+            "lookup" if is_name => {
                 let set =
                     get(socket, libc::NFT_MSG_GETSETELEM, DUMP, family, &[&operands.table, &data.text(LOOKUP_SET)])?;
                 for (_, element) in set.messages().flat_map(|message| message.attributes().get(LIST_ELEMENTS).iter()) {
-                    operands.add(read_value(element.get(ELEMENT_KEY)), is_name);
+                    operands.names.push(text(read_value(element.get(ELEMENT_KEY))));
                 }
             }
-            "target" => operands.names.push(data.text(TARGET_NAME)),
-            // This is what becomes of iptables' target when `nft` saves and loads it.
-            "masq" => operands.names.push("MASQUERADE".to_owned()),
             _ => {}
         }
         is_name = kind == "meta";
     }
     Ok(operands)
-}
-
-impl Operands {
-    fn add(&mut self, value: &[u8], is_name: bool) {
-        match *value {
-            _ if is_name => self.names.push(text(value)),
-            [a, b, c] => self.addresses.push(Ipv4Addr::new(a, b, c, 0)),
-            [a, b, c, d, ..] => self.addresses.push(Ipv4Addr::new(a, b, c, d)),
-            _ => {}
-        }
-    }
 }

@@ -11,7 +11,7 @@ use weft_linux::Netlink;
 use weft_linux::container::gateway_bridge::{BRIDGE, check_kernel};
 use weft_linux::firewall::forward::ip_forwarding::keep_ipv6_routes;
 
-use super::plan::{LABEL, Maker, Plan};
+use super::plan::{LABEL, Plan};
 use crate::docker_client::model::Network;
 use crate::docker_client::{Docker, DockerError};
 
@@ -36,7 +36,7 @@ pub(super) async fn carry_out(docker: &Docker, mut plan: Plan) -> anyhow::Result
 
     let (subnet, is_ipv6_default) = match old.subnets().first() {
         // The owner's rules may name the subnet, so it stays if it can.
-        Some(subnet) if plan.maker() != Some(Maker::LinkLocal) && plan.overlap().is_none() => (*subnet, false),
+        Some(subnet) if plan.overlap().is_none() => (*subnet, false),
         _ => {
             remove_placeholders(docker).await?;
             let found = find_room(docker, &plan).await;

@@ -36,7 +36,7 @@ impl Users {
     }
 
     /// Returns the ports at which IPv6 clients must be refused: they would pass the owner's firewall, or appear as
-    /// neighbours, where they would not on Docker's bridge. Ports that an earlier release has served stay open.
+    /// neighbours, where they would not on Docker's bridge. Only a bridge with weft's label closes any.
     pub(super) fn closed_ports(&self, plan: &Plan) -> BTreeSet<(u8, SocketAddr)> {
         if !matches!(plan.maker(), Some(Maker::Weft { .. })) {
             return BTreeSet::new();
@@ -45,10 +45,9 @@ impl Users {
         ports.filter(|port| port.address.is_ipv6()).map(|port| (port.protocol.number(), port.address)).collect()
     }
 
-    /// Returns the faults. The owner's firewall has the bridge's subnet `named_in` one place, and its name `omitted_in`
-    /// another.
-    pub(super) fn faults(&self, plan: &Plan, named_in: Option<String>, omitted_in: Option<String>) -> Vec<Fault> {
-        let is_automatic = plan.is_due() && named_in.is_none();
+    /// Returns the faults. The owner's firewall may have the bridge's name `omitted_in` one of its chains.
+    pub(super) fn faults(&self, plan: &Plan, omitted_in: Option<String>) -> Vec<Fault> {
+        let is_automatic = plan.is_due();
         let replacement = self.replacement(is_automatic);
         // weft is about to replace such a bridge, or reports why it cannot.
         if is_automatic && self.containers.is_empty() && !self.has_swarm_ingress {
@@ -57,7 +56,7 @@ impl Users {
         let mut found = Vec::new();
         if plan.maker() == Some(Maker::LinkLocal) {
             let ports = name_ports(self.containers.iter(), |addr| !addr.is_loopback());
-            found.push((Cause::LinkLocal { named_in }, ports));
+            found.push((Cause::LinkLocal {}, ports));
         }
         found.extend(plan.overlap().map(|subnet| (Cause::Overlap(subnet), Vec::new())));
 

@@ -4,8 +4,8 @@
 //! host's bridged virtual machines, and would never have IPv6. `plan` says what the bridge should be like, `creation`
 //! makes it so while no container is on it, and `faults` names what is wrong until then.
 //!
-//! Invariant: a bridge that weft has not created is left alone, and none is replaced under a container. Only one
-//! plugin changes it, since each release would fill the gap of a replacement with a bridge of its own kind.
+//! Invariant: only a bridge with weft's label is replaced, and none under a container. Only one plugin changes it, since
+//! a second would fill the gap of a replacement with a bridge of its own.
 
 mod creation;
 mod faults;
@@ -21,9 +21,7 @@ use tracing::{debug, warn};
 use weft_api::Client;
 use weft_api::gateway_bridge::{Cause, Fault};
 use weft_linux::Netlink;
-use weft_linux::container::gateway_bridge::{
-    BRIDGE, Ipv6Limits, Separation, has_tables, link_local_subnet, remove_tables,
-};
+use weft_linux::container::gateway_bridge::{BRIDGE, Ipv6Limits, Separation, has_tables, remove_tables};
 use weft_linux::firewall::owners_rules;
 
 use self::faults::Users;
@@ -174,12 +172,12 @@ impl GatewayBridge {
         let users =
             if plan.is_plain() && omitted_in.is_none() { Users::default() } else { Users::read(docker).await? };
         self.known.send_modify(|known| known.ipv6.closed_ports = users.closed_ports(plan));
-        Ok(users.faults(plan, rule_that_keeps(plan).await?, omitted_in))
+        Ok(users.faults(plan, omitted_in))
     }
 
     /// Creates the bridge, or replaces it, if that is due and harmless.
     async fn renew(&self, docker: &Docker, plan: &Plan) -> anyhow::Result<()> {
-        if !plan.is_due() || is_used().await? || rule_that_keeps(plan).await?.is_some() {
+        if !plan.is_due() || is_used().await? {
             return Ok(());
         }
         if let Some(tenure) = &self.tenure {
@@ -232,13 +230,4 @@ pub(super) fn short_id(network: &str) -> String {
 async fn is_used() -> Result<bool, PluginError> {
     let links = Netlink::new()?;
     Ok(links.exists(BRIDGE).await? && !links.list_ports(BRIDGE).await?.is_empty())
-}
-
-/// Describes where the owner's firewall names the subnet of a link-local bridge. Unreadable rules count as such.
-async fn rule_that_keeps(plan: &Plan) -> anyhow::Result<Option<String>> {
-    if plan.maker() != Some(Maker::LinkLocal) {
-        return Ok(None);
-    }
-    let found = spawn_blocking(|| owners_rules::naming_subnet(link_local_subnet())).await?;
-    Ok(found.unwrap_or_else(|error| Some(format!("a rule that it cannot read ({error}) perhaps"))))
 }

@@ -3,8 +3,10 @@
 //! It has a subnet of Docker's pools, which the owner's firewall knows, and none that a network on weft has. It has IPv6
 //! exactly while such a network leads to the outside with it, since Docker then also makes the host an IPv6 router.
 
+use std::net::Ipv4Addr;
+
 use weft_api::Cidr;
-use weft_linux::container::gateway_bridge::{BRIDGE, link_local_subnet};
+use weft_linux::container::gateway_bridge::BRIDGE;
 
 use crate::docker::driver::is_our_driver;
 use crate::docker_client::model::Network;
@@ -27,7 +29,8 @@ pub(super) enum Maker {
     Weft {
         asked_for_ipv6: bool,
     },
-    /// Release 0.4.0, which is known by its subnet.
+    /// Release 0.4.0, which is known by its subnet. Such a bridge outlasts upgrades, and only weft's tables keep its
+    /// containers apart. The owner replaces it, since the host's firewall may name that subnet.
     LinkLocal,
     /// Docker or the owner.
     Other,
@@ -56,17 +59,23 @@ impl Plan {
     /// Returns whether weft should create the bridge, or replace it.
     pub(super) fn is_due(&self) -> bool {
         match self.maker() {
-            None | Some(Maker::LinkLocal) => true,
+            None => true,
             Some(Maker::Weft { asked_for_ipv6 }) => {
                 self.overlap().is_some() || asked_for_ipv6 != self.needs_ipv6() && !self.has_ipv6_for_all()
             }
-            Some(Maker::Other) => false,
+            Some(Maker::LinkLocal | Maker::Other) => false,
         }
     }
 
     /// Returns whether the bridge suits all containers, so that they need not be looked at.
     pub(super) fn is_plain(&self) -> bool {
-        self.bridge.is_none() || !(self.is_due() || self.needs_ipv6() || self.overlap().is_some())
+        match self.maker() {
+            None => true,
+            Some(Maker::LinkLocal) => false,
+            Some(Maker::Weft { .. } | Maker::Other) => {
+                !(self.is_due() || self.needs_ipv6() || self.overlap().is_some())
+            }
+        }
     }
 
     /// Returns the networks whose containers would have a way out over IPv6 on Docker's bridge.
@@ -97,4 +106,8 @@ impl Plan {
         let theirs = *network.subnets().first()?;
         self.networks.iter().flat_map(Network::subnets).find(|ours| ours.overlaps(theirs))
     }
+}
+
+fn link_local_subnet() -> Cidr {
+    Cidr::of(Ipv4Addr::new(169, 254, 128, 0).into(), 20)
 }
