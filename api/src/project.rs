@@ -50,9 +50,10 @@ pub struct ProjectNetwork {
     /// True if the network is a bridge of Docker's that weft joins.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_bridged: bool,
-    /// True if the network is on weft's driver only because the project's files have no subnet for this project name.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_record: bool,
+    /// True if the network is a project network on weft's network driver. Release 0.5.0 sends this only for a project
+    /// name without a record.
+    #[serde(rename = "lacks_record", skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_driver: bool,
 }
 
 /// A bridge of Docker's that carries one of weft's networks on this host. `PUT /docker-bridges` takes a list of all.

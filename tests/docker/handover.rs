@@ -1,10 +1,10 @@
-//! A host with containers of every kind is handed over from a release, whose plugin and proxy go on running.
+//! A host with containers of every kind is handed over from the last release, whose plugin and proxy go on running.
 
 use std::net::IpAddr;
 
 use support::bed::images::BUSYBOX;
 use support::bed::{Bed, COMMAND_TIMEOUT, PROPAGATION_TIMEOUT};
-use support::programs::{last_release, release};
+use support::programs::last_release;
 use support::{ensure, eventually};
 use weft_api::Report;
 
@@ -23,16 +23,7 @@ const POD: &str = "pod";
 #[test]
 #[ignore = "needs the last release"]
 fn containers_of_every_kind_outlast_a_handover_from_the_last_release() {
-    hand_over_from(&last_release());
-}
-
-#[test]
-#[ignore = "needs older releases"]
-fn containers_of_every_kind_outlast_a_handover_from_release_0_3_0() {
-    hand_over_from(&release("0.3.0"));
-}
-
-fn hand_over_from(release: &str) {
+    let release = last_release();
     let bed = Bed::up(2);
     bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {release} /usr/local/bin/weft"));
     bed.launch(&[]);

@@ -14,7 +14,7 @@ x-server: &server
   volumes: [data:/data]
 services:
   web: { <<: *server, labels: { role: $COMPOSE_PROJECT_NAME-web } }
-  job: { <<: *server, labels: { role: "${JOB:-job}" }, networks: [back] }
+  job: { <<: *server, labels: { role: $COMPOSE_PROJECT_NAME-job }, networks: [back] }
   sidecar: { image: busybox, network_mode: "service:web", profiles: [never] }
 networks: { back: { internal: true } }
 volumes: { data: }
@@ -23,15 +23,14 @@ volumes: { data: }
 const TRACES: &str = "ip -br link | cut -d' ' -f1; ip route list table all | grep -F 172.; iptables -S | grep weft-; nft list tables | grep weft_docker; true";
 
 #[test]
-fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_runs_neither() {
+fn published_ports_and_gateways_serve_projects_of_one_folder_from_a_host_that_runs_neither() {
     let bed = project_hosts();
     bed.sh("node02", "sysctl -w net.bridge.bridge-nf-call-iptables=1");
-    // Only the first name has a record, so the others share the subnets of weft's network driver.
-    bed.sh(
-        "node02",
-        "cd /run/shop; JOB=own docker compose up -d; for name in stage test; do docker compose -p $name up -d; done",
-    );
-    wait_for_text(&bed, "node02", "weft status", "with COMPOSE_PROJECT_NAME=stage");
+    bed.sh("node02", "cd /run/shop; docker compose up -d");
+    for name in ["stage", "test"] {
+        let setup = format!("cd /run/shop; export COMPOSE_PROJECT_NAME={name}; weft setup compose");
+        bed.sh("node02", &format!("{setup} && docker compose up -d"));
+    }
     for (project, port) in [("shop", 8001), ("stage", 8002), ("test", 8003)] {
         let add = format!("weft service add {project} --label role={project}-web --port 80 --publish {port}:80");
         let added = bed.sh("node01", &add);
@@ -43,10 +42,7 @@ fn published_ports_and_gateways_serve_projects_with_one_subnet_from_a_host_that_
     }
 
     assert!(bed.ping("node02", "shop-job-1", INTERNET).is_err());
-    bed.sh(
-        "node01",
-        "for role in own job; do weft gateway add $role --to 0.0.0.0/0 --host node01 --label role=$role; done",
-    );
+    bed.sh("node01", "for name in shop stage test; do weft gateway add $name-out --to 0.0.0.0/0 --host node01 --label role=$name-job; done");
     for client in ["shop-job-1", "stage-job-1", "test-job-1"] {
         bed.wait_for_ping("node02", client, INTERNET);
     }

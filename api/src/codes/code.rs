@@ -282,7 +282,7 @@ codes! {
         FloodsThrottled = "floods_throttled",
         /// Hosts disagree on a network of Docker or of a Compose project.
         ProjectDiffers = "project_differs",
-        /// A Compose project has no subnets in its files.
+        /// A Compose project is on weft's network driver, since its files record no bridges for it.
         ProjectUnrecorded = "project_unrecorded",
         /// A network of a Compose project does not cross hosts.
         ProjectNetworkLocal = "project_network_local",

@@ -1,7 +1,7 @@
-//! Project networks on the fast datapath: the other modules' guards hold there too, and beside release 0.4.0.
+//! Project networks on the fast datapath: the other modules' guards hold there too, and beside the last release.
 
 use support::bed::{Bed, INTERNET};
-use support::programs::release;
+use support::programs::last_release;
 
 use super::{create_line, features, guards, restarts};
 use crate::example::install_compose;
@@ -33,15 +33,14 @@ fn containers_are_back_with_their_policies_after_each_restart() {
 }
 
 #[test]
-#[ignore = "needs release 0.4.0"]
-fn a_project_spans_two_fast_hosts_and_one_of_release_0_4_0() {
+#[ignore = "needs the last release"]
+fn a_project_spans_two_fast_hosts_and_a_sealed_one_of_the_last_release() {
     let bed = Bed::up(3);
-    bed.sh("node03", &format!("rm /run/bin/weft; install {} /usr/local/bin/weft", release("0.4.0")));
+    bed.sh("node03", &format!("rm /run/bin/weft; install {} /usr/local/bin/weft", last_release()));
     bed.ok("node01", &[&["weft", "launch"], &ALL_FAST[..]].concat());
     let token = bed.invite();
     bed.ok("node02", &[&["weft", "join", &token], &ALL_FAST[..]].concat());
     bed.ok("node03", &["weft", "join", &token, TRUST_LAN]);
-    // The oldest host writes the project's files first, so the others take its kind of network.
     for (host, services) in [("node03", "old"), ("node02", "web job"), ("node01", "proxy stranger")] {
         wait_for_weft_network(&bed, host);
         install_compose(&bed, host);

@@ -1,7 +1,7 @@
 //! `weft setup compose`: what it keeps of a project, what it refuses, and how a project moves.
 
 use support::bed::Bed;
-use support::programs::release;
+use support::programs::last_release;
 
 use crate::example::install_compose;
 use crate::names::hosts;
@@ -14,72 +14,113 @@ const HEAD: &str =
     "x-server: &server {image: busybox, stop_signal: KILL, volumes: [/data], command: httpd -f -h /data}";
 /// A command that prints the network driver and the IPAM driver of a network.
 const DRIVERS: &str = "docker network inspect -f '{{.Driver}} {{.IPAM.Driver}}'";
+/// A command that prints the networks of projects on all hosts.
+const PROJECT_NETWORKS: &str = "curl -s --unix-socket /run/weft/weft.sock weft/project-networks";
+/// The folder with the Compose files that release 0.5.0 has written.
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.5.0/compose");
 
 #[test]
-#[ignore = "needs release 0.4.0"]
-fn a_project_of_0_4_0_moves_only_when_asked_and_keeps_its_volumes() {
+#[ignore = "needs the last release"]
+fn a_project_on_the_driver_fails_the_check_and_moves_only_when_asked_with_its_volumes() {
     let bed = Bed::up(2);
-    bed.sh("node02", &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", release("0.4.0")));
+    bed.sh("node02", &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", last_release()));
     bed.launch(&[]);
     let labels = "labels: {weft.service: app, weft.service.ports: \"80\"}";
     bed.on_all(|bed, host| {
         wait_for_weft_network(bed, host);
-        write(bed, host, "shop", &format!("services: {{web: *server, db: {{<<: *server, {labels}}}}}"));
+        let services =
+            format!("web: {{<<: *server, networks: [back]}}, db: {{<<: *server, networks: [back], {labels}}}");
+        write(bed, host, "shop", &format!("services: {{{services}}}\nnetworks: {{back: }}"));
     });
-    let written = within(&bed, "node02", "shop", "weft setup compose 2>/dev/null; cat compose.*.yaml");
-    within(
-        &bed,
-        "node02",
-        "shop",
-        "docker compose up -d db; docker exec shop-db-1 sh -c 'echo rows >/data/index.html'",
-    );
+    let copy = format!("cp {RECORDED}/single/compose.*.yaml .");
+    within(&bed, "node02", "shop", &format!("{copy}; docker compose up -d db"));
+    bed.sh("node02", "docker exec shop-db-1 sh -c 'echo rows >/data/index.html'");
 
-    // A fresh checkout on a newer host gets the files with which the project runs.
-    wait_for_text(&bed, HOST, "weft ps --all", "shop-db-1");
-    for _ in 0..2 {
-        assert_eq!(within(&bed, HOST, "shop", "weft setup compose 2>/dev/null; cat compose.*.yaml"), written);
-    }
+    // A fresh checkout is refused as the files on the driver are.
+    wait_for_text(&bed, HOST, PROJECT_NETWORKS, "shop_back");
+    assert_needs_move(&bed, "shop");
+    within(&bed, HOST, "shop", &copy);
+    assert_needs_move(&bed, "shop");
     within(&bed, HOST, "shop", "docker compose up -d web; docker compose -p stage up -d web");
     wait_for_text(&bed, HOST, "docker exec shop-web-1 timeout 2 wget -qO- db", "rows");
+    for project in ["shop", "stage"] {
+        wait_for_advice_to_move(&bed, project);
+    }
 
-    wait_for_text(&bed, HOST, "curl -s --unix-socket /run/weft/weft.sock weft/project-networks", "stage_default");
     let notes = within(&bed, HOST, "shop", "weft setup compose --move");
     assert!(notes.contains(", in place of 10.68.") && notes.contains("restarts db, web"), "{notes}");
-    let stage = "docker inspect -f '{{.State.StartedAt}}' stage-web-1";
-    let started = bed.sh(HOST, stage);
-    within(&bed, HOST, "shop", "COMPOSE_PROJECT_NAME=stage weft setup compose; docker compose -p stage up -d web");
-    assert_eq!(bed.sh(HOST, stage), started);
+    assert_stage_stays_until_it_is_moved(&bed);
 
-    let new = within(&bed, HOST, "shop", "COMPOSE_PROJECT_NAME=new weft setup compose");
-    assert!(new.contains("new_default crosses hosts"), "{new}");
-
-    let copy =
-        format!("cp -r {}/. {}", bed.path(HOST, "/run/shop").display(), bed.path("node02", "/run/shop").display());
-    bed.sh(HOST, &copy);
-    let refusal = within(&bed, "node02", "shop", "! weft setup compose");
-    assert!(refusal.contains("was not written by this command"), "{refusal}");
-    within(&bed, HOST, "shop", "docker compose up -d web");
-    wait_for_text(&bed, HOST, "weft check", "shop_default of the Compose project shop");
-
-    bed.sh("node02", "install /run/next /usr/local/bin/weft && weft restart");
-    within(&bed, "node02", "shop", "docker compose up -d db");
-    assert_eq!(bed.sh("node02", &format!("{DRIVERS} shop_default")), "bridge weft-bridge\n");
+    bed.sh("node02", &format!("cp -r {}/. /run/shop", bed.path(HOST, "/run/shop").display()));
+    within(&bed, HOST, "shop", "docker compose up -d --force-recreate web");
+    wait_for_text(&bed, HOST, "weft check", "shop_back of the Compose project shop");
+    within(&bed, "node02", "shop", "docker compose up -d --force-recreate db");
+    assert_eq!(bed.sh("node02", &format!("{DRIVERS} shop_back")), "bridge weft-bridge\n");
     for name in ["db", "app"] {
         wait_for_text(&bed, HOST, &format!("docker exec shop-web-1 timeout 2 wget -qO- {name}"), "rows");
     }
+    bed.sh("node02", "install /run/next /usr/local/bin/weft && weft restart");
     wait_for_text(&bed, HOST, "weft check", "all is well");
 }
 
 #[test]
-#[ignore = "needs release 0.4.0"]
-fn a_host_with_0_4_0_refuses_the_new_files() {
-    let bed = Bed::up(1);
-    write(&bed, HOST, "shop", "services: {web: *server}");
+#[ignore = "needs the last release"]
+fn an_old_fallback_serves_only_the_names_that_run_on_it() {
+    let bed = Bed::up(2);
+    bed.sh(HOST, &format!("mv /run/bin/weft /run/next; install {} /usr/local/bin/weft", last_release()));
+    bed.launch(&[]);
+    bed.on_all(|bed, host| {
+        wait_for_weft_network(bed, host);
+        write(bed, host, "shop", "services: {web: {<<: *server, networks: [back]}}\nnetworks: {back: }");
+        within(bed, host, "shop", &format!("mkdir .weft; cp {RECORDED}/folder/.weft/fallback.yaml .weft"));
+    });
+    within(
+        &bed,
+        "node02",
+        "shop",
+        &format!("weft setup compose; cmp {RECORDED}/folder/.weft/fallback.yaml .weft/fallback.yaml"),
+    );
+    bed.sh(HOST, &format!("cp -r {}/. /run/shop", bed.path("node02", "/run/shop").display()));
+    within(&bed, HOST, "shop", "docker compose -p stage up -d");
+
+    let refusal = within(&bed, "node02", "shop", "! docker compose -p new up -d");
+    assert!(refusal.contains("`COMPOSE_PROJECT_NAME=new weft setup compose`"), "{refusal}");
+    assert_eq!(bed.sh("node02", "docker ps -aq; docker network ls -qf name=new_"), "");
+    wait_for_text(&bed, "node02", PROJECT_NETWORKS, "stage_back");
+    within(&bed, "node02", "shop", "docker compose -p stage up -d; docker compose -p stage down");
+
+    bed.sh(HOST, "install /run/next /usr/local/bin/weft && weft restart");
+    wait_for_advice_to_move(&bed, "stage");
     within(&bed, HOST, "shop", "weft setup compose");
-    bed.sh(HOST, &format!("rm /run/bin/weft; install {} /usr/local/bin/weft; weft launch", release("0.4.0")));
-    let refusal = within(&bed, HOST, "shop", "! docker compose up -d");
-    assert!(refusal.contains("plugin \"weft-bridge\" not found"), "{refusal}");
-    assert_eq!(bed.sh(HOST, "docker ps -q"), "");
+    assert_stage_stays_until_it_is_moved(&bed);
+    wait_for_text(&bed, HOST, "weft check", "all is well");
+}
+
+#[test]
+fn a_name_without_a_record_is_refused_and_files_on_the_driver_can_be_moved_or_undone() {
+    let bed = Bed::bare(1);
+    write(&bed, HOST, "shop", "services: {web: {<<: *server, networks: [back]}}\nnetworks: {back: {driver: weft}}");
+    let copy = format!("cp {RECORDED}/single/compose.*.yaml .");
+    within(&bed, HOST, "shop", &format!("{copy}; weft setup compose --undo"));
+    assert_eq!(within(&bed, HOST, "shop", "ls -A"), "compose.yaml\n");
+
+    let config = within(&bed, HOST, "shop", "weft setup compose 2>/dev/null; docker compose config");
+    assert!(config.contains("driver: bridge") && config.contains("driver: weft-bridge"), "{config}");
+    let refusal = within(&bed, HOST, "shop", "! docker compose -p stage config");
+    let command = refusal.split('`').nth(1).unwrap_or_else(|| panic!("{refusal}"));
+    assert_eq!(command, "COMPOSE_PROJECT_NAME=stage weft setup compose");
+    within(&bed, HOST, "shop", "WEFT_COMPOSE_SERVICES=none.yaml docker compose -p stage config");
+    assert!(within(&bed, HOST, "shop", &format!("{command}; docker compose -p stage config")).contains("weft-bridge"));
+
+    // Release 0.5.0 has recorded a network for which the user's file names weft's driver in this form.
+    within(&bed, HOST, "shop", &format!("cp {RECORDED}/single/compose.weft.yaml .weft/shop/networks.yaml"));
+    assert_needs_move(&bed, "shop");
+    let notes = within(&bed, HOST, "shop", "weft setup compose --move");
+    assert!(notes.contains("shop_back crosses hosts with the subnet 172.16."), "{notes}");
+
+    // A project without networks of its own needs no record.
+    write(&bed, HOST, "shop", "services: {web: *server}\nnetworks: {default: {name: weft, external: true}}");
+    within(&bed, HOST, "shop", "weft setup compose; docker compose -p other config");
 }
 
 #[test]
@@ -112,9 +153,9 @@ networks:
     bed.sh(HOST, &format!("docker rm -f shop-app-1 {}", filled.replace('\n', " ")));
     assert!(!within(&bed, HOST, "shop", "weft setup compose").contains("restarts"));
 
-    // weft's network driver would open the port.
     let refusal = within(&bed, HOST, "shop", "! docker compose -p stage up -d");
-    assert!(refusal.contains("host_binding_ipv4 needs Docker's bridge"), "{refusal}");
+    assert!(refusal.contains("weft has no subnets for the project name stage"), "{refusal}");
+    assert_eq!(bed.sh(HOST, "docker ps -aqf name=stage; docker network ls -qf name=stage"), "");
 
     let notes = within(&bed, HOST, "shop", "weft setup compose --undo; docker compose up -d --force-recreate");
     assert!(notes.contains("add --force-recreate"), "{notes}");
@@ -180,6 +221,37 @@ fn the_users_files_count_wherever_they_are_and_a_refusal_changes_nothing() {
         "weft setup compose --undo; mv docker-compose.yml ../listed.yml; mkdir deploy; mv ../listed.yml deploy/
         printf 'COMPOSE_FILE=deploy/listed.yml\\n' >.env; weft setup compose; docker compose config";
     assert!(within(&bed, HOST, "shop", listed).contains("driver: weft-bridge"));
+}
+
+/// Asserts that `weft setup compose` refuses a project from the folder `shop`, and changes no file.
+#[track_caller]
+fn assert_needs_move(bed: &Bed, project: &str) {
+    let files = "find . -type f -exec md5sum {} + | sort";
+    let before = within(bed, HOST, "shop", files);
+    let refusal = within(bed, HOST, "shop", &format!("! COMPOSE_PROJECT_NAME={project} weft setup compose"));
+    assert!(refusal.contains("nothing was changed") && refusal.contains("add --move"), "{refusal}");
+    assert_eq!(within(bed, HOST, "shop", files), before);
+}
+
+/// Waits until `weft check` fails, and names the command that moves a project.
+#[track_caller]
+fn wait_for_advice_to_move(bed: &Bed, project: &str) {
+    let command = format!("`COMPOSE_PROJECT_NAME={project} weft setup compose --move`");
+    wait_for_text(bed, HOST, "said=$(weft check) || echo \"$said\"", &command);
+}
+
+/// Asserts that the project `stage`, which runs on the driver without a record, is left alone, and then moves it.
+#[track_caller]
+fn assert_stage_stays_until_it_is_moved(bed: &Bed) {
+    let started = "docker inspect -f '{{.State.StartedAt}}' stage-web-1";
+    let before = bed.sh(HOST, started);
+    assert_needs_move(bed, "stage");
+    within(bed, HOST, "shop", "docker compose -p stage up -d web");
+    assert_eq!(bed.sh(HOST, started), before);
+
+    within(bed, HOST, "shop", "COMPOSE_PROJECT_NAME=stage weft setup compose --move");
+    within(bed, HOST, "shop", "docker compose -p stage up -d --force-recreate web");
+    assert_eq!(bed.sh(HOST, &format!("{DRIVERS} stage_back")), "bridge weft-bridge\n");
 }
 
 /// Gives a host Compose, and the file of a project.

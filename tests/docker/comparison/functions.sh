@@ -50,11 +50,7 @@ files() {
     install -D "$HERE/projects/$1.yaml" "$SHARED/shop/compose.yaml"
     cd "$SHARED/shop" || return
 }
-setup() {
-    # A file of release 0.4.0 keeps the project on weft's driver.
-    [ "$DRIVER" != weft ] || [ -e compose.weft.yaml ] || echo "# Written by \`weft setup compose\`" >compose.weft.yaml
-    [ "$DRIVER" = bridge ] || weft setup compose "$@"
-}
+setup() { [ "$DRIVER" = bridge ] || weft setup compose "$@"; }
 compose() { (cd "$SHARED/shop" && docker compose "$@"); }
 up() { compose up -d --no-deps "$@"; }
 

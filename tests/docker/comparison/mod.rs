@@ -37,16 +37,6 @@ mod on_the_driver {
     }
 
     #[test]
-    fn compose_projects_of_0_4_0_run_as_on_dockers_bridges() {
-        compare(Carrier::Driver, include_str!("compose.txt"));
-    }
-
-    #[test]
-    fn keepalived_and_haproxy_find_their_peers_as_on_dockers_bridge() {
-        compare(Carrier::Driver, include_str!("clusters.txt"));
-    }
-
-    #[test]
     fn nginx_and_redis_survive_a_restart_of_their_backend_as_on_dockers_bridge() {
         compare(Carrier::Driver, include_str!("restarts.txt"));
     }

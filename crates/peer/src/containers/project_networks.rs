@@ -55,11 +55,12 @@ impl ProjectNetworks {
         self.local.iter().filter(|network| is_published(network)).chain(self.remote.values())
     }
 
-    /// Returns a warning for each local network that differs from another host's, or keeps nobody out.
+    /// Returns a warning for each local network that differs from another host's, or keeps nobody out, and for each
+    /// project on weft's network driver.
     pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
-        let unrecorded: BTreeSet<_> =
-            self.local.iter().filter(|own| own.lacks_record).map(|own| own.project.clone()).collect();
-        let advice = unrecorded.into_iter().map(|project| Warning::ProjectUnrecorded { project });
+        let on_driver: BTreeSet<_> =
+            self.local.iter().filter(|own| own.is_on_driver).map(|own| own.project.clone()).collect();
+        let advice = on_driver.into_iter().map(|project| Warning::ProjectOnDriver { project });
         self.local.iter().filter_map(|own| self.warning(own, mesh)).chain(advice).take(MAX_WARNINGS).collect()
     }
 

@@ -8,8 +8,8 @@ use weft_api::monitoring::{Problem, Subject, SubjectKind};
 use super::{Host, id_of_silence, problem};
 use crate::warning::MAX_NAMED;
 
-/// A project on weft's driver may be intended, and the comparison of hosts covers their MTUs.
-const NO_PROBLEMS: [Code; 2] = [Code::ProjectUnrecorded, Code::MtuDiffers];
+/// The comparison of hosts covers their MTUs.
+const NO_PROBLEMS: [Code; 1] = [Code::MtuDiffers];
 
 /// The texts for one cause, each with the hosts that use it.
 type Wordings<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;

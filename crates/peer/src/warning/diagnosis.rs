@@ -104,7 +104,7 @@ impl Warning {
             Self::ProjectNetwork { network, .. } | Self::DockerNetwork { network, .. } => {
                 (Code::ProjectDiffers, Network.named(network))
             }
-            Self::ProjectUnrecorded { project } => (Code::ProjectUnrecorded, Project.named(project)),
+            Self::ProjectOnDriver { project } => (Code::ProjectUnrecorded, Project.named(project)),
             Self::GatewayBridge(_) => (Code::GatewayBridge, router),
             Self::Container(fault) => (Code::ContainerSetting, Container.named(&fault.container)),
             Self::IgnoredSettings { network, .. } => (Code::IgnoredSettings, Network.named(network)),

@@ -303,9 +303,9 @@ pub(crate) enum Warning {
     )]
     ProjectNetwork { project: String, network: String, why: String },
     #[error(
-        "the Compose project {project} has no subnets of its own in its files, so it is not on Docker's bridges: run `weft setup compose --move` with COMPOSE_PROJECT_NAME={project}"
+        "the Compose project {project} is on weft's network driver, where a server that listens only on its own address loses its published ports at its next start: run `COMPOSE_PROJECT_NAME={project} weft setup compose --move` in its folder, give the files to all hosts, and run `docker compose -p {project} up -d --force-recreate` there"
     )]
-    ProjectUnrecorded { project: String },
+    ProjectOnDriver { project: String },
     #[error(transparent)]
     Project(ProjectFault),
     #[error("the Docker network {network} {why}: create it with the same options on all hosts")]

@@ -56,10 +56,10 @@ impl Hook {
         hidden.map(|file| format!("Compose ignores {file}: move its lines to the start of {}", self.file)).collect()
     }
 
-    /// Appends the lines that load this form, in place of those for the other.
-    pub(super) fn add(&self, form: Form, edit: &mut Edit) -> anyhow::Result<()> {
+    /// Appends the lines that load the folder, in place of those for a single file.
+    pub(super) fn add(&self, edit: &mut Edit) -> anyhow::Result<()> {
         let text = files::read(self.file)?.unwrap_or_default();
-        let lines = lines_for(self.file, form);
+        let lines = lines_for(self.file, Form::Folder);
         if without(&text, &lines).is_some() {
             return Ok(());
         }
@@ -151,12 +151,6 @@ mod tests {
     fn lines_that_were_added_later_stay() {
         let edited = [with(b"a: 1", &lines_for(OVERRIDE, Form::Folder)), b"a: 2\n".to_vec()].concat();
         assert_eq!(without_any(OVERRIDE, &edited).unwrap(), b"a: 1\n---\na: 2\n");
-    }
-
-    #[test]
-    fn the_lines_of_release_0_4_0_are_recognised() {
-        let recorded = include_bytes!("../../../../../tests/released/0.4.0/compose/compose.override.yaml");
-        assert_eq!(without_any(OVERRIDE, recorded).unwrap(), b"");
     }
 
     #[test]

@@ -19,20 +19,17 @@ mod service;
 mod subnets;
 mod surroundings;
 
-use std::path::Path;
-
 use anyhow::{anyhow, ensure};
 use clap::Args;
 use serde_json::json;
-use weft_api::compose::Placement;
 
 use self::files::Edit;
 use self::folder::{FILE, Folder, Form};
 use self::hook::Hook;
-use self::networks::{Carrier, Networks};
+use self::networks::Networks;
 use self::placement::Place;
 use self::plan::Plan;
-use self::project::Project;
+use self::project::{Network, Project};
 use self::surroundings::Surroundings;
 use crate::caller::{Caller, CommandResult};
 use crate::commands::compose;
@@ -113,37 +110,32 @@ impl Setup {
             project.limitations().join("; ")
         );
         let surroundings = Surroundings::survey(&compose::router(&caller.client).await, &project).await?;
-        let on_driver = match self.form {
-            Some(Form::SingleFile) => Networks::read(Path::new(FILE))?,
-            Some(Form::Folder) | None => Networks::read(&self.folder.fallback())?,
-        };
-        // Without a router, nobody knows under which names a folder of release 0.4.0 runs.
-        let is_on_driver = self.form == Some(Form::SingleFile)
-            || !self.folder.record(&project.name).exists()
-                && (on_driver.is_of_0_4_0() && !surroundings.has_router() || surroundings.has_on_driver(&project));
-        let stays_on_driver = is_on_driver && !args.moves;
-        if stays_on_driver && self.form != Some(Form::Folder) {
-            ensure!(
-                args.place.is_empty() && args.discovery.is_empty(),
-                "the files of release 0.4.0 cannot hold a placement or discovery: add --move"
-            );
-            caller.print_notes(&Plan::new(&project, &Placement::default()).gaps());
-            caller.output.note("these files are of release 0.4.0, so `--place` and `--discovery` need `--move` too");
-            self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
-            return Ok(caller.output.changed(self.edit.has_changes())?);
-        }
+        ensure!(
+            args.moves || !self.is_on_driver(&project, &surroundings)?,
+            "the project {} is on weft's network driver, for which this command writes no files any more: add --move to move it to Docker's bridges, which restarts its containers at the next `docker compose up -d`",
+            project.name
+        );
 
         let recorded = host_files::read(&self.folder)?;
         let discovery = additions::decide(&project, recorded.discovery.clone(), args)?;
         let mut placement = placement::decide(&project, recorded, &args.place)?;
         placement.discovery = discovery;
-        if stays_on_driver {
-            self.keep_on_driver(caller, &project, &on_driver, &surroundings)?;
-        } else {
-            self.put_on_bridges(caller, &project, &on_driver, &surroundings)?;
-        }
+        self.write_fallback(caller, &project, &surroundings)?;
+        self.put_on_bridges(caller, &project, &surroundings)?;
         caller.print_notes(&surroundings.describe_placement(&placement));
         self.place(caller, Plan::new(&project, &placement))
+    }
+
+    /// Returns whether the project's files put it on weft's network driver, or it runs there without a record.
+    fn is_on_driver(&self, project: &Project, surroundings: &Surroundings) -> anyhow::Result<bool> {
+        let record = self.folder.record(&project.name);
+        if self.form == Some(Form::SingleFile) {
+            Ok(true)
+        } else if record.exists() {
+            networks::has_any_on_driver(&record)
+        } else {
+            Ok(surroundings.has_on_driver(project))
+        }
     }
 
     /// Writes and prints the plan.
@@ -163,50 +155,23 @@ impl Setup {
         caller.show(&result, |_| if is_placed { plan.table().text(true) } else { String::new() })
     }
 
-    /// Updates a project that is on weft's network driver, so that Compose recreates none of its networks.
-    fn keep_on_driver(
-        &mut self,
-        caller: &mut Caller,
-        project: &Project,
-        earlier: &Networks,
-        surroundings: &Surroundings,
-    ) -> CommandResult {
-        let networks = Networks::on_driver(project, earlier, surroundings, earlier.is_fallback())?;
-        let form = self.form.unwrap_or(Form::SingleFile);
-        let file = if form == Form::Folder { self.folder.fallback() } else { FILE.into() };
-        self.edit.write(&file, networks.to_string().as_bytes())?;
-        self.hook.add(form, &mut self.edit)?;
-        self.check_loaded(&networks, &Project::read()?)?;
-
-        caller.print_notes(&project.limitations());
-        caller.print_notes(&project.options_without_effect());
-        let names = Vec::from_iter(networks.names()).join(", ");
-        caller.output.note(&format!(
-            "{} and {} keep these networks of {} on weft's network driver: {names}",
-            file.display(),
-            self.hook.file,
-            project.name
-        ));
-        caller
-            .output
-            .note("give both files to each host; `weft setup compose --move` moves the project to Docker's bridges");
-        Ok(())
+    /// Makes Compose refuse the project names without a record, unless some may run on weft's network driver. Any change
+    /// of their definitions would make Compose recreate their networks.
+    fn write_fallback(&mut self, caller: &mut Caller, project: &Project, surroundings: &Surroundings) -> CommandResult {
+        let fallback = self.folder.fallback();
+        if self.form == Some(Form::SingleFile) && surroundings.may_have_others_on_driver(project) {
+            caller.output.note("other projects from this folder stay on weft's network driver until each is moved");
+            self.edit.write(&fallback, &files::read(FILE)?.unwrap_or_default())
+        } else if networks::has_any_on_driver(&fallback)? {
+            Ok(())
+        } else {
+            self.folder.write_fallback(project.own_networks().next().is_some(), &mut self.edit)
+        }
     }
 
-    fn put_on_bridges(
-        &mut self,
-        caller: &mut Caller,
-        project: &Project,
-        on_driver: &Networks,
-        surroundings: &Surroundings,
-    ) -> CommandResult {
-        // Any change of the fallback would make Compose recreate the networks of the projects that run on it.
-        let is_in_use =
-            on_driver.is_of_0_4_0() && surroundings.may_have_others_on(&project.name, &on_driver.subnets(project));
-        let fallback = Networks::on_driver(project, on_driver, surroundings, !is_in_use)?;
-        self.edit.write(&self.folder.fallback(), fallback.to_string().as_bytes())?;
+    fn put_on_bridges(&mut self, caller: &mut Caller, project: &Project, surroundings: &Surroundings) -> CommandResult {
         self.folder.prepare(&mut self.edit)?;
-        self.hook.add(Form::Folder, &mut self.edit)?;
+        self.hook.add(&mut self.edit)?;
         // Compose could not leave a single file out.
         let reread = (self.form == Some(Form::SingleFile)).then(Project::read_without_weft).transpose()?;
         let project = reread.as_ref().unwrap_or(project);
@@ -219,29 +184,21 @@ impl Setup {
             ));
         }
         let earlier = Networks::read(&self.folder.record(&project.name))?;
-        let networks = Networks::on_bridges(project, &earlier, &fallback, surroundings)?;
+        let networks = Networks::new(project, &earlier, surroundings)?;
         self.folder.write_record(&project.name, &networks.to_string(), &mut self.edit)?;
         let merged = Project::read()?;
         self.check_loaded(&networks, &merged)?;
         project.check_kept_in(&merged)?;
 
         caller.print_notes(&project.limitations());
-        if is_in_use {
-            caller.output.note("other projects from this folder stay on weft's network driver until each is moved");
-            caller.print_notes(&project.options_without_effect());
-        }
         caller.print_notes(&surroundings.describe_changes(&merged));
         Ok(())
     }
 
     fn check_loaded(&self, networks: &Networks, merged: &Project) -> CommandResult {
-        for (name, definition) in networks.iter() {
-            let is_loaded = merged.networks.get(name).is_some_and(|network| match definition.carrier {
-                Carrier::Bridge { .. } => network.is_bridged(),
-                Carrier::Driver { .. } => network.is_on_driver(),
-            });
+        for name in networks.names() {
             ensure!(
-                is_loaded,
+                merged.networks.get(name).is_some_and(Network::is_bridged),
                 "Compose does not load weft's settings for the network {name} by way of {}: upgrade Compose, or if you set COMPOSE_FILE, do so in .env",
                 self.hook.file
             );

@@ -43,7 +43,7 @@ pub(super) struct Network {
     pub(super) name: String,
     pub(super) external: bool,
     pub(super) driver_opts: BTreeMap<String, String>,
-    pub(super) driver: String,
+    driver: String,
     enable_ipv4: Option<bool>,
     enable_ipv6: bool,
     ipam: Ipam,
@@ -109,6 +109,11 @@ impl Project {
         self.networks.iter().filter(|(_, network)| network.can_move())
     }
 
+    /// Returns the subnets of all the project's networks.
+    pub(super) fn subnets(&self) -> impl Iterator<Item = Cidr> {
+        self.networks.values().flat_map(Network::subnets)
+    }
+
     /// Returns the names of the services on a network.
     pub(super) fn services_on(&self, network: &str) -> impl Iterator<Item = &str> {
         let services = self.services.iter().filter(move |(_, service)| service.networks.contains_key(network));
@@ -141,20 +146,6 @@ impl Project {
         networks.chain(services).chain(unread).collect()
     }
 
-    /// Returns a sentence for each network with options that weft's network driver ignores.
-    pub(super) fn options_without_effect(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (name, network) in self.own_networks() {
-            let ignored: Vec<&str> =
-                network.driver_opts.keys().map(String::as_str).filter(|key| !key.starts_with("weft.")).collect();
-            if !ignored.is_empty() {
-                let options = ignored.join(", ");
-                notes.push(format!("these options of the network {name} have no effect on weft's driver: {options}"));
-            }
-        }
-        notes
-    }
-
     /// Returns the volumes and the paths on the host that a service mounts, of which each host has its own.
     pub(super) fn local_mounts<'a>(&self, service: &'a Service) -> impl Iterator<Item = &'a Mount> {
         service.volumes.iter().filter(|mount| match mount.kind.as_str() {
@@ -184,7 +175,7 @@ impl Network {
     }
 
     /// Returns whether this is a project network on weft's network driver.
-    pub(super) fn is_on_driver(&self) -> bool {
+    fn is_on_driver(&self) -> bool {
         self.driver == DRIVER && self.driver_opts.contains_key(PROJECT_OPTION)
     }
 

@@ -66,27 +66,27 @@ impl Surroundings {
         Ok(found)
     }
 
-    pub(super) const fn has_router(&self) -> bool {
+    const fn has_router(&self) -> bool {
         self.mtu.is_some()
     }
 
-    /// Returns whether another project may run on weft's network driver with one of these subnets.
-    pub(super) fn may_have_others_on(&self, project: &str, subnets: &[Cidr]) -> bool {
-        let on_driver = self.networks.iter().filter(|network| network.key.is_some() && !network.is_bridged);
-        let mut taken = on_driver.filter(|network| network.project != project).flat_map(|network| &network.subnets);
-        !self.has_router() || taken.any(|subnet| subnets.contains(subnet))
+    /// Returns whether another project may run on weft's network driver with one of this project's subnets.
+    pub(super) fn may_have_others_on_driver(&self, project: &Project) -> bool {
+        let subnets = BTreeSet::from_iter(project.subnets());
+        let others = self.on_driver().filter(|network| network.project != project.name);
+        !self.has_router() || others.flat_map(|network| &network.subnets).any(|subnet| subnets.contains(subnet))
     }
 
-    /// Returns whether some host runs the project on weft's network driver, where it would be on Docker's bridges.
+    /// Returns whether some host runs the project on weft's network driver.
     pub(super) fn has_on_driver(&self, project: &Project) -> bool {
-        let mut networks = project.own_networks().filter(|(_, network)| network.driver != DRIVER);
-        networks.any(|(_, network)| {
+        project.own_networks().any(|(_, network)| {
             self.existing.get(&network.name).is_some_and(|existing| existing.carrier == DRIVER)
-                || self
-                    .networks
-                    .iter()
-                    .any(|other| other.name == network.name && other.key.is_some() && !other.is_bridged)
+                || self.on_driver().any(|other| other.name == network.name)
         })
+    }
+
+    fn on_driver(&self) -> impl Iterator<Item = &ProjectNetwork> {
+        self.networks.iter().filter(|network| network.key.is_some() && !network.is_bridged)
     }
 
     /// Returns the subnets that a bridge of this name has on any host.
@@ -134,11 +134,10 @@ impl Surroundings {
         for (name, network) in project.own_networks() {
             let subnets: Vec<Cidr> = network.subnets().collect();
             let mut note = format!("{} crosses hosts with the subnet {}", network.name, listed(&subnets));
-            let carrier = if network.is_bridged() { BRIDGE_IPAM } else { DRIVER };
             let before =
-                self.existing.get(&network.name).map(|existing| (existing.carrier == carrier, &existing.subnets));
+                self.existing.get(&network.name).map(|existing| (existing.carrier == BRIDGE_IPAM, &existing.subnets));
             let elsewhere = self.networks.iter().find(|other| other.name == network.name);
-            let before = before.or(elsewhere.map(|other| (other.is_bridged == network.is_bridged(), &other.subnets)));
+            let before = before.or(elsewhere.map(|other| (other.is_bridged, &other.subnets)));
             if let Some((has_carrier, former)) = before {
                 let has_subnets = former.iter().all(|subnet| subnets.contains(subnet));
                 if !has_subnets {

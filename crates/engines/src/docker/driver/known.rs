@@ -14,7 +14,7 @@ use weft_wire::NetworkKey;
 
 use super::bridged::{key_of, subnet_ranges};
 use super::network_options::{NetworkOptions, PROJECT_OPTION, project_user, user};
-use super::{FALLBACK_OPTION, PluginError, Role, SUBNET_PREFIX, is_bridged, is_our_driver};
+use super::{PluginError, Role, SUBNET_PREFIX, is_bridged, is_our_driver};
 use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
 
@@ -66,7 +66,7 @@ pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow:
             report.key = key_of(&network).ok();
             report.is_bridged = true;
         } else if is_our_driver(&network.driver) {
-            report.lacks_record = network.options.contains_key(FALLBACK_OPTION);
+            report.is_on_driver = network.options.contains_key(PROJECT_OPTION);
             match read_options(&network, &default)? {
                 // Its user has asked for the default network.
                 (NetworkOptions { name: Some(_), .. }, NetworkKey::Default) => continue,

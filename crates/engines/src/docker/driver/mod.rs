@@ -70,7 +70,7 @@ pub use docker_network::{DOCKER_NETWORK, remove_docker_network, remove_gateway_b
 use gateway_bridge::GatewayBridge;
 pub use leases::Leases;
 pub use link::host_end;
-pub use network_options::{FALLBACK_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
+pub use network_options::{MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 use pool::Pool;
 use released::ReleasedAddresses;
 use reserved_addresses::ReservedAddresses;
@@ -222,6 +222,10 @@ pub(crate) enum PluginError {
         "weft: the option {0} needs Docker's bridge: run `weft setup compose --move` with this project's name in COMPOSE_PROJECT_NAME"
     )]
     BridgeOption(String),
+    #[error(
+        "weft: the project's files have no subnets for the name {0}: run `COMPOSE_PROJECT_NAME={0} weft setup compose` in its folder, and give the files to all hosts"
+    )]
+    Unrecorded(String),
     #[error("weft: -o weft.network: {0}")]
     Key(#[from] weft_wire::NetworkKeyError),
     #[error("weft: {0:?} cannot be the id of a network")]

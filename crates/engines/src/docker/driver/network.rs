@@ -36,6 +36,15 @@ impl Plugin {
         {
             return Err(PluginError::Mtu { asked, ours: default.mtu });
         }
+        if options.is_fallback
+            && let Some(project) = &options.project
+        {
+            // A project that some host runs on the driver must be able to start on the others until it is moved.
+            let known = router.project_networks().await?;
+            if !known.iter().any(|network| network.is_on_driver && network.project == *project) {
+                return Err(PluginError::Unrecorded(project.clone()));
+            }
+        }
         for data in request.subnets().filter(|data| data.address_space.parse::<AddressSpace>().is_err()) {
             self.check_foreign_subnet(&data.pool, &options).await?;
         }

@@ -18,8 +18,8 @@ use super::{PluginError, Role};
 pub const NETWORK_OPTION: &str = "weft.network";
 /// The option that makes a Docker network a project network, and names its project.
 pub const PROJECT_OPTION: &str = "weft.project";
-/// The option of a project network that has weft's driver only where its files have no subnet for Docker's bridge.
-pub const FALLBACK_OPTION: &str = "weft.fallback";
+/// The option by which the Compose files of release 0.5.0 mark the networks of a project name without a record.
+const FALLBACK_OPTION: &str = "weft.fallback";
 /// Docker's option for a network's MTU.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
 
@@ -30,6 +30,8 @@ pub(crate) struct NetworkOptions {
     pub(crate) name: Option<String>,
     /// The option `weft.project`.
     pub(crate) project: Option<String>,
+    /// True if the option `weft.fallback` is given.
+    pub(crate) is_fallback: bool,
     /// The option `weft.multicast`: true if containers get a multicast route over this network.
     pub(crate) multicast: bool,
     /// The option `com.docker.network.driver.mtu`, unparsed.
@@ -40,9 +42,9 @@ impl NetworkOptions {
     /// Parses options as Docker stores them. An unknown weft option is rejected, to catch typos; other options are
     /// ignored.
     pub(crate) fn read<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, PluginError> {
-        let mut read = Self { name: None, project: None, multicast: true, mtu: None };
         let options: Vec<_> = options.collect();
         let is_fallback = options.iter().any(|(name, _)| *name == FALLBACK_OPTION);
+        let mut read = Self { name: None, project: None, is_fallback, multicast: true, mtu: None };
         for (name, value) in options {
             match name {
                 NETWORK_OPTION => read.name = Some(value.to_owned()),
@@ -164,6 +166,12 @@ mod tests {
         assert_eq!(text(&plain, default.default_subnet), "default");
         assert_eq!(text(&plain, None), "default");
         assert!(plain.multicast);
+    }
+
+    #[test]
+    fn a_name_without_a_record_cannot_have_an_option_of_dockers_bridge() {
+        let binding = ("com.docker.network.bridge.host_binding_ipv4", "127.0.0.1");
+        assert!(matches!(read(&[binding, (FALLBACK_OPTION, "true")]), Err(PluginError::BridgeOption(_))));
     }
 
     #[test]

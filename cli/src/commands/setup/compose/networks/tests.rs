@@ -14,14 +14,12 @@ fn given_subnets_stay_and_the_file_reads_back() {
         "lan": { "driver": "macvlan" },
         "proxy": { "external": true },
     }));
-    let on_driver = Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), true).unwrap();
-    for networks in [on_bridges(&project, &Networks::default(), &Surroundings::default()), on_driver] {
-        assert_eq!(Vec::from_iter(networks.names()), ["back", "front"]);
-        let back = networks.subnets_of("back");
-        assert!(back[0] == cidr("172.28.0.0/24") && back[1].addr().is_ipv6(), "{back:?}");
-        assert_eq!(networks.subnets_of("front"), []);
-        assert_eq!(Networks::parse(&networks.to_string()).unwrap(), networks);
-    }
+    let networks = on_bridges(&project, &Networks::default(), &Surroundings::default());
+    assert_eq!(Vec::from_iter(networks.names()), ["back", "front"]);
+    let back = networks.subnets_of("back");
+    assert!(back[0] == cidr("172.28.0.0/24") && back[1].addr().is_ipv6(), "{back:?}");
+    assert_eq!(networks.subnets_of("front"), []);
+    assert_eq!(Networks::parse(&networks.to_string()).unwrap(), networks);
 }
 
 #[test]
@@ -37,7 +35,7 @@ fn a_bridge_avoids_what_any_host_has_unless_it_is_the_same_network() {
     let mut routed = Surroundings { routes: vec![cidr("172.16.0.0/12")], ..Surroundings::default() };
     assert!(cidr("10.0.0.0/8").contains(chosen(&routed)[0].addr()));
     routed.routes.push(cidr("10.0.0.0/8"));
-    let full = Networks::on_bridges(&project, &Networks::default(), &Networks::default(), &routed).unwrap_err();
+    let full = Networks::new(&project, &Networks::default(), &routed).unwrap_err();
     assert!(full.to_string().contains("give the network default one under `ipam`"), "{full}");
 }
 
@@ -63,34 +61,19 @@ fn the_mtu_is_the_lower_of_wefts_and_the_files() {
     }
 }
 
+#[test]
+fn the_files_of_release_0_5_0_with_wefts_driver_are_recognised_and_give_a_bridge_no_subnet() {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose");
+    for file in ["single/compose.weft.yaml", "folder/.weft/fallback.yaml"] {
+        assert!(has_any_on_driver(&recorded.join(file)).unwrap(), "{file}");
+        assert_eq!(Networks::read(&recorded.join(file)).unwrap(), Networks::default(), "{file}");
+    }
+    for file in ["folder/.weft/shop/networks.yaml", "folder/.weft/none.yaml", "absent.yaml"] {
+        assert!(!has_any_on_driver(&recorded.join(file)).unwrap(), "{file}");
+    }
+}
+
 /// All hosts need the same file, whichever release has written it.
-#[test]
-fn the_file_of_release_0_4_0_is_read_whole_and_written_the_same() {
-    let recorded = include_str!("../../../../../../tests/released/0.4.0/compose/compose.weft.yaml");
-    let read = Networks::parse(recorded).unwrap();
-    assert!(read.is_of_0_4_0());
-    assert_eq!(read.to_string(), recorded);
-
-    let project = project(json!({ "back": { "internal": true }, "front": {} }));
-    assert_eq!(Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), false).unwrap(), read);
-    let routed = Surroundings { routes: vec![cidr("10.0.0.0/8")], ..Surroundings::default() };
-    assert_eq!(Networks::on_driver(&project, &read, &routed, false).unwrap(), read);
-    let avoiding = Networks::on_driver(&project, &Networks::default(), &routed, false).unwrap();
-    assert_eq!(avoiding.subnets_of("back"), [cidr("172.16.80.0/21")]);
-}
-
-#[test]
-fn the_single_file_of_release_0_5_0_is_read_whole_and_written_the_same() {
-    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/single/compose.weft.yaml");
-    let read = Networks::parse(recorded).unwrap();
-    assert!(!read.is_fallback());
-    assert_eq!(read.to_string(), recorded);
-
-    let mut project = project(json!({ "back": { "internal": true }, "front": {} }));
-    project.name = "blog".to_owned();
-    assert_eq!(Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), false).unwrap(), read);
-}
-
 #[test]
 fn the_networks_in_the_folder_of_release_0_5_0_are_read_whole_and_written_the_same() {
     let project =
@@ -99,12 +82,6 @@ fn the_networks_in_the_folder_of_release_0_5_0_are_read_whole_and_written_the_sa
     let bridges = Networks::parse(recorded).unwrap();
     assert_eq!(bridges.to_string(), recorded);
     assert_eq!(on_bridges(&project, &Networks::default(), &Surroundings::default()), bridges);
-
-    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/folder/.weft/fallback.yaml");
-    let fallback = Networks::parse(recorded).unwrap();
-    assert!(fallback.is_fallback());
-    assert_eq!(fallback.to_string(), recorded);
-    assert_eq!(Networks::on_driver(&project, &Networks::default(), &Surroundings::default(), true).unwrap(), fallback);
 }
 
 fn project(networks: Value) -> Project {
@@ -114,7 +91,7 @@ fn project(networks: Value) -> Project {
 }
 
 fn on_bridges(project: &Project, earlier: &Networks, surroundings: &Surroundings) -> Networks {
-    Networks::on_bridges(project, earlier, &Networks::default(), surroundings).unwrap()
+    Networks::new(project, earlier, surroundings).unwrap()
 }
 
 /// Returns surroundings in which another host has a bridge.

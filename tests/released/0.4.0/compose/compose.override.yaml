@@ -1,2 +1,0 @@
---- # Added by `weft setup compose`.
-include: [compose.weft.yaml]
