@@ -25,7 +25,8 @@ pub enum Setting {
     Address,
     /// The container's address is noted on disk, so that it gets the same one after a reboot.
     KeptAddress,
-    /// The container's address on a project network is that of its default route and of its published ports.
+    /// The container's address on a project network is that of its default route and of its published ports. Only a
+    /// plugin of release 0.5.0 reports this.
     OwnAddress,
     /// The container's `/etc/hosts` gives its host name an IPv4 address.
     OwnName,
@@ -60,5 +61,16 @@ impl fmt::Display for ContainerFault {
             f,
             "the container {container} {effect}, which weft cannot restore ({why}): run `docker restart {container}`"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_that_only_the_plugin_of_release_0_5_0_reports_is_accepted() {
+        let sent = r#"{"container": "web", "setting": "own_address", "why": "its namespace is not found"}"#;
+        assert_eq!(serde_json::from_str::<ContainerFault>(sent).unwrap().setting, Setting::OwnAddress);
     }
 }

@@ -8,7 +8,7 @@ use std::{fmt, fs, thread};
 use weft_linux::net::netns::{NetNs, run_in};
 
 use super::container::Container;
-use super::probes::{ANSWER_TIMEOUT, OUTSIDE, OUTSIDE_NAME, fetch, resolve, source_of_default_route};
+use super::probes::{ANSWER_TIMEOUT, OUTSIDE, OUTSIDE_NAME, fetch, resolve};
 use super::site::Site;
 
 /// The network that is a plain bridge on each host.
@@ -261,14 +261,11 @@ fn way_out(client: &Container) -> Option<Complaint> {
     (is_reached != is_wanted || !is_resolved).then(|| Complaint::new("outside", details))
 }
 
-/// A container's own name, and its default route on a project network, have addresses that it has on its networks.
+/// A container's own name has addresses that it has on its networks.
 fn own_address(client: &Container) -> Option<Complaint> {
     let hosts = fs::read_to_string(client.process.as_ref()?.join("root/etc/hosts")).ok()?;
     let lines = hosts.lines().filter_map(|line| line.split_once('\t')).filter(|(_, names)| *names == client.id);
     let mut own: Vec<String> = lines.map(|(addr, _)| addr.to_owned()).collect();
-    if client.is_on("blog_default") {
-        own.extend(source_of_default_route().map(|addr| addr.to_string()));
-    }
     own.retain(|own| client.addresses().all(|(_, addr)| addr.to_string() != *own));
     (!own.is_empty()).then(|| Complaint::new("own-address", format!("{} calls itself {own:?}", label(client))))
 }

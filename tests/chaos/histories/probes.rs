@@ -87,13 +87,6 @@ pub(super) fn resolve(name: &str) -> Option<BTreeSet<Ipv4Addr>> {
     Some(records.map(|end| Ipv4Addr::new(end[10], end[11], end[12], end[13])).collect())
 }
 
-/// Returns the source address of the default route.
-pub(super) fn source_of_default_route() -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket.connect((OUTSIDE, 53)).ok()?;
-    socket.local_addr().ok()?.ip().to_string().parse().ok()
-}
-
 fn question(name: &str) -> Vec<u8> {
     let labels = name.split('.').flat_map(|label| [label.len() as u8].into_iter().chain(label.bytes()));
     labels.chain([0]).chain(IN_A).collect()

@@ -264,7 +264,6 @@ pub enum Step {
     Snat(IpAddr),
     KeepSource(Ip),
     Dnat { ip: Ip, addr: Source, port: u16 },
-    DnatAddress(IpAddr),
     Reject,
     RejectWithReset,
     Verdict(Verdict),
@@ -512,11 +511,6 @@ impl Rule {
     /// Translates the flow's destination: `dnat ip to addr:port`.
     pub fn dnat(self, ip: Ip, addr: impl Into<Source>, port: u16) -> Self {
         self.step(Step::Dnat { ip, addr: addr.into(), port })
-    }
-
-    /// Translates the flow's destination address, and keeps its port: `dnat ip to addr`.
-    pub fn dnat_address(self, addr: IpAddr) -> Self {
-        self.step(Step::DnatAddress(addr))
     }
 
     /// Rejects the packet with the ICMP error "port unreachable": `reject`.

@@ -5,7 +5,7 @@
 //! sees the bridge's ports, and only that of `inet` sees flows, so the first marks packets for the second.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use weft_api::Cidr;
 
@@ -18,8 +18,6 @@ pub const BRIDGE: &str = "docker_gwbridge";
 /// The ids of the host's tables that keep the containers on the bridge apart.
 pub const SEPARATION: [TableId; 2] =
     [TableId::new(Family::Bridge, "weft_gwbridge"), TableId::new(Family::Inet, "weft_gwbridge")];
-/// The id of the table in a container that hides its address on the bridge from its programs.
-pub const OWN_ADDRESS: TableId = TableId::new(Family::Ip, "weft_own_address");
 
 /// The set of the bridge's ports. Many kernels cannot match a port by the name of its bridge.
 const PORTS: &str = "ports";
@@ -156,14 +154,4 @@ impl GatewayBridge {
 
 fn add_refusal(table: &mut Table) {
     table.add_chain(REFUSE, Chain::new([Rule::new().reject_with_reset(), Rule::new().reject()]));
-}
-
-/// Builds the table that translates between a container's `own` address and its address on the `link` to the bridge.
-pub fn own_address(own: IpAddr, link: &str, on_bridge: IpAddr) -> Table {
-    let mut table = Table::new(OWN_ADDRESS);
-    let arriving = Rule::new().eq(Iifname, link).eq(Daddr(Ip::V4), on_bridge);
-    // The container's own translations, at the usual priorities of -100 and 100, come first.
-    table.add_chain("arrive", Chain::nat(Hook::Prerouting, -90, [arriving.dnat_address(own)]));
-    table.add_chain("leave", Chain::nat(Hook::Postrouting, 110, [Rule::new().eq(Oifname, link).masquerade()]));
-    table
 }

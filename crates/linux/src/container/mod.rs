@@ -17,7 +17,6 @@ pub mod gateway_routes;
 pub mod inside;
 pub mod listeners;
 pub(crate) mod netns_lookup;
-pub mod own_address;
 pub mod poller;
 pub mod ports;
 pub(crate) mod return_routes;

@@ -91,11 +91,6 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// Creates the sandbox behind one port, which has this alias.
-    pub fn behind(port: String, alias: SandboxAlias) -> Self {
-        Self { alias, port: Some(port) }
-    }
-
     /// Opens the sandbox's namespace, once it exists. A process that does not see Docker's mounts finds it only later,
     /// through the interface.
     pub async fn open(&self) -> Option<NetNs> {

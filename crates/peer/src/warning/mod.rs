@@ -303,7 +303,7 @@ pub(crate) enum Warning {
     )]
     ProjectNetwork { project: String, network: String, why: String },
     #[error(
-        "the Compose project {project} is on weft's network driver, where a server that listens only on its own address loses its published ports at its next start: run `COMPOSE_PROJECT_NAME={project} weft setup compose --move` in its folder, give the files to all hosts, and run `docker compose -p {project} up -d --force-recreate` there"
+        "the Compose project {project} is on weft's network driver, where a server that listens only on its own address loses its published ports at its next start: run `COMPOSE_PROJECT_NAME={project} weft setup compose --move` in its folder, and recreate its containers as that command says"
     )]
     ProjectOnDriver { project: String },
     #[error(transparent)]

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use tokio::task::spawn_blocking;
 use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
-use weft_linux::container::sandboxes::{Sandbox, SandboxAlias};
+use weft_linux::container::sandboxes::SandboxAlias;
 use weft_linux::sockets::packet::PacketSender;
 use weft_linux::switch::fdb::fdb_pin;
 use weft_linux::{Netlink, NetlinkError};
@@ -145,9 +145,8 @@ impl VethPair {
     }
 
     /// Returns the endpoint's sandbox and addresses, once a container has joined.
-    pub(super) async fn sandbox(&self) -> Result<Option<Sandbox>, PluginError> {
-        let alias = Netlink::new()?.alias(&self.host).await?.as_deref().and_then(SandboxAlias::parse);
-        Ok(alias.map(|alias| Sandbox::behind(self.host.clone(), alias)))
+    pub(super) async fn sandbox(&self) -> Result<Option<SandboxAlias>, PluginError> {
+        Ok(Netlink::new()?.alias(&self.host).await?.as_deref().and_then(SandboxAlias::parse))
     }
 
     /// Deletes the veth pair, whichever namespace the container's end is in.

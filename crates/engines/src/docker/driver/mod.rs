@@ -33,7 +33,6 @@ mod leases;
 mod link;
 mod network;
 mod network_options;
-mod own_address;
 mod own_name;
 mod pool;
 mod protocol;
@@ -258,8 +257,6 @@ pub(crate) enum PluginError {
         "weft: the containers on docker_gwbridge cannot be kept apart ({0}): the kernel needs nftables for bridges"
     )]
     Separation(std::io::Error),
-    #[error("weft: the container's default route cannot get its address ({0}): the kernel needs NAT in nftables")]
-    OwnAddress(std::io::Error),
     #[error("weft: the system provides no random numbers: {0}")]
     Random(#[from] getrandom::Error),
 }

@@ -20,7 +20,7 @@ use super::link::{VethPair, announce};
 use super::network_options::{NetworkOptions, project_user, user, warn_of_ignored};
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, gateway_bridge, own_address, own_name};
+use super::{Plugin, PluginError, Role, gateway_bridge, own_name};
 use crate::attach::{IFNAME, addresses_of, is_ifname};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
@@ -158,9 +158,6 @@ impl Plugin {
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
         let is_first = !has_other_endpoint && others.is_empty();
         veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
-        if is_of_project && let Some(sandbox) = veth.sandbox().await? {
-            own_address::adopt_address_when_routed(sandbox);
-        }
         let mut routes = Vec::new();
         if is_first {
             routes.extend(multicast.then(|| on_link(MULTICAST_SUBNET, 4)));
@@ -175,27 +172,18 @@ impl Plugin {
 
     /// Handles `EndpointOperInfo`, from Docker 28 on the last call before a container's first process starts.
     pub(super) async fn finish_join(&self, request: &EndpointRequest, dockerd: Option<u32>) -> Result<(), PluginError> {
-        let Some(sandbox) = VethPair::of(&request.endpoint)?.sandbox().await? else {
+        let Some(alias) = VethPair::of(&request.endpoint)?.sandbox().await? else {
             return Ok(());
         };
-        if let Some((dockerd, first)) = dockerd.and_then(Dockerd::of).zip(sandbox.alias.addresses.first()) {
+        if let Some((dockerd, first)) = dockerd.and_then(Dockerd::of).zip(alias.addresses.first()) {
             own_name::mend(&dockerd, first.addr());
-        }
-        if sandbox.alias.is_of_project {
-            own_address::adopt_address(sandbox).await?;
         }
         Ok(())
     }
 
     /// Handles both `Leave` and `DeleteEndpoint`: whichever comes first deletes the interface.
     pub(super) async fn remove_endpoint(&self, request: &EndpointRequest) -> Result<(), PluginError> {
-        let veth = VethPair::of(&request.endpoint)?;
-        let leaving = own_address::CHANGING.lock().await;
-        if let Some(sandbox) = veth.sandbox().await?.filter(|sandbox| sandbox.alias.is_of_project) {
-            own_address::give_up_address(sandbox).await;
-        }
-        veth.remove().await?;
-        drop(leaving);
+        VethPair::of(&request.endpoint)?.remove().await?;
         let holder = holder(&request.endpoint)?;
         let detached = async { Ok::<_, PluginError>(self.router().await?.detach(&holder, &Detach::All).await?) };
         if let Err(error) = detached.await {

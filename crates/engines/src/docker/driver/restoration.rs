@@ -1,7 +1,7 @@
-//! Follows Docker's list of containers: notes their addresses in the book, and restores what the plugin has set in them.
+//! Follows Docker's list of containers: notes their addresses in the book, and restores their own names.
 //!
-//! The plugin sets both things while a container starts. A plugin that is being replaced may not get that far, and a
-//! container may undo them, so they are checked whenever Docker lists the container differently, and periodically.
+//! The plugin mends that name while a container starts. A plugin that is being replaced may not get that far, and a
+//! container may undo it, so it is checked whenever Docker lists the container differently, and periodically.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use weft_api::container_fault::{ContainerFault, Setting};
 
 use super::address_book::{BookFile, Entry};
 use super::dockerd::Dockerd;
-use super::{Plugin, lock, own_address, own_name};
+use super::{Plugin, lock, own_name};
 use crate::docker_client::{Docker, Endpoint, ListedContainer};
 
 /// The time after which a container is checked again, though nothing has changed.
@@ -54,10 +54,10 @@ impl Plugin {
                 let last = checks.get(&container);
                 let has_failed = last.is_some_and(|last| last.has_failed);
                 if has_failed || last.is_none_or(|last| last.at.elapsed() >= CHECK_INTERVAL) {
-                    let faults = restore(&container, &endpoints, dockerd.as_ref()).await;
-                    checks.insert(container, Check { at: Instant::now(), has_failed: !faults.is_empty() });
+                    let fault = dockerd.as_ref().and_then(|dockerd| restore(&container, &endpoints, dockerd));
+                    checks.insert(container, Check { at: Instant::now(), has_failed: fault.is_some() });
                     // A container that is just ending fails once.
-                    lasting.extend(faults.into_iter().filter(|_| has_failed));
+                    lasting.extend(fault.filter(|_| has_failed));
                 }
             }
             if let Err(error) = self.router.set_container_faults(&lasting).await {
@@ -110,22 +110,9 @@ fn entries(container: &ListedContainer, endpoints: &[Endpoint]) -> Vec<Entry> {
     entries.collect()
 }
 
-/// Restores the settings of one container, and returns those that it lacks even so.
-async fn restore(
-    container: &ListedContainer,
-    endpoints: &[Endpoint],
-    dockerd: Option<&Dockerd>,
-) -> Vec<ContainerFault> {
-    let mut failures = BTreeMap::new();
-    for endpoint in endpoints {
-        if let Err(error) = own_address::restore(&endpoint.id).await {
-            failures.insert(Setting::OwnAddress, format!("{error:#}"));
-        }
-        let mended = dockerd.map(|dockerd| own_name::restore(dockerd, container.id.as_str(), &endpoint.addresses));
-        if let Some(Err(error)) = mended {
-            failures.insert(Setting::OwnName, error.to_string());
-        }
-    }
-    let name = container.short_name();
-    failures.into_iter().map(|(setting, why)| ContainerFault::new(name.to_owned(), setting, why)).collect()
+/// Restores a container's own name, and returns the fault if that fails.
+fn restore(container: &ListedContainer, endpoints: &[Endpoint], dockerd: &Dockerd) -> Option<ContainerFault> {
+    let id = container.id.as_str();
+    let error = endpoints.iter().try_for_each(|endpoint| own_name::restore(dockerd, id, &endpoint.addresses)).err()?;
+    Some(ContainerFault::new(container.short_name().to_owned(), Setting::OwnName, error.to_string()))
 }

@@ -172,14 +172,6 @@ impl CompiledRule {
                     ],
                 );
             }
-            Step::DnatAddress(addr) => {
-                let ip = Ip::of(*addr);
-                self.load_source(Type::Addr(ip), &(*addr).into())?;
-                self.numeric_expression(
-                    "nat",
-                    &[(1, libc::NFT_NAT_DNAT as u32), (2, nfproto(ip).into()), (3, REGISTER)],
-                );
-            }
             Step::Reject => self.reject(libc::NFT_REJECT_ICMPX_UNREACH, libc::NFT_REJECT_ICMPX_PORT_UNREACH),
             Step::RejectWithReset => {
                 self.require_transport(protocol::TCP);
