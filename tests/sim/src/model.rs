@@ -35,7 +35,7 @@ pub(crate) struct Model {
     pub(crate) last_reserved: Option<weft_api::Cidr>,
     /// The answer to the latest survey.
     #[cfg(test)]
-    pub(crate) last_survey: Option<weft_api::codes::SurveyWithCodes>,
+    pub(crate) last_survey: Option<weft_api::survey::Survey>,
     /// The number of comparisons with the model so far.
     pub(crate) checks: Cell<u64>,
     pub(crate) containers: Vec<Container>,

@@ -29,7 +29,7 @@ fn a_relayed_host_that_announces_no_capabilities_is_named_with_the_upgrade_step(
         let now = world.clock(2);
         world.up(2).mesh_mut().publish(Entry::Peer(info), now);
         world.run_secs(10);
-        let warnings = world.peers[0].up().status().report(world.now_at(0)).value.warnings;
+        let warnings = world.peers[0].up().status().report(world.now_at(0)).warnings;
         let expected = "n2 runs a weft older than 0.5.0: upgrade it to 0.5.0 first".to_owned();
         assert_eq!(warnings.contains(&expected), is_named, "{warnings:?}");
     }

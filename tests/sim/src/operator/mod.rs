@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use weft_api::codes::SurveyWithCodes;
 use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
 use weft_api::manifest::AppliedManifests;
 use weft_api::roster::Change;
+use weft_api::survey::Survey;
 use weft_desired::manifest::Manifest;
 use weft_desired::{LinkNames, Report};
 use weft_gossip::Kind;
@@ -205,7 +205,7 @@ impl Network {
     }
 
     /// Asks all hosts, as `weft check` does.
-    fn survey(&mut self, n: usize) -> SurveyWithCodes {
+    fn survey(&mut self, n: usize) -> Survey {
         self.world.run_command(n, |peer, now| peer.survey(now));
         let survey = self.world.model.last_survey.take().unwrap();
         let now = self.world.now_at(n);
@@ -214,13 +214,13 @@ impl Network {
 
     /// Returns the texts of the problems that `weft check` finds.
     fn problems(&mut self, n: usize) -> Vec<String> {
-        self.survey(n).problems.unwrap().into_iter().map(|problem| problem.problem).collect()
+        self.survey(n).problems.into_iter().map(|problem| problem.problem).collect()
     }
 
     /// Asserts that `weft check` finds problems with exactly these codes.
     #[track_caller]
     fn assert_codes(&mut self, n: usize, codes: &[&str]) {
-        let problems = self.survey(n).problems.unwrap();
+        let problems = self.survey(n).problems;
         assert_eq!(Vec::from_iter(problems.iter().map(|problem| problem.code.as_str())), codes, "{problems:#?}");
     }
 

@@ -71,7 +71,7 @@ fn a_restored_host_works_alone_names_the_others_and_is_content_when_they_return_
     network.start(2);
     network.attach(2, "alone", &[]);
     network.settle();
-    let problems = network.survey(2).problems.unwrap();
+    let problems = network.survey(2).problems;
     let lines = Vec::from_iter(problems.iter().map(|found| format!("{}: {}", found.hosts.join(", "), found.problem)));
     assert_says(&lines, &["n1: unreachable"]);
     assert!(!says(&lines, "forget"), "{lines:#?}");
@@ -186,7 +186,7 @@ fn a_host_with_a_scope_does_not_get_the_nickname_of_another() {
 
 /// Returns a host's view of the default range.
 fn range(network: &Network, n: usize) -> Ipam {
-    network.world.peers[n].up().status().report(network.world.now_at(n)).value.ipam.unwrap()
+    network.world.peers[n].up().status().report(network.world.now_at(n)).ipam.unwrap()
 }
 
 /// Returns the number of addresses that a host owns in the default range.
