@@ -15,7 +15,7 @@ pub(super) struct Contender {
     pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
 }
 
-pub(super) const CONTENDERS: [Contender; 11] = [
+pub(super) const CONTENDERS: [Contender; 10] = [
     Contender { name: "weft", is_available: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "", "") },
     Contender {
         name: "named network",
