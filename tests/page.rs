@@ -10,7 +10,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-const PAGE: &str = include_str!("../src/http/status_page/page.html");
+const PAGE: &str = include_str!("../daemon/src/http/status_page/page.html");
 const REPORT: &str = include_str!("../cli/tests/snapshots/status-busy.json");
 const FLOWS: &str = r#"[
     { "time_ms": 2000, "from": "web1", "to": "db", "port": 5432, "protocol": "tcp", "verdict": "unanswered", "answer_us": null, "why": "host2 is not reached" },

@@ -10,13 +10,12 @@ use weft_api::project::Claim;
 use weft_api::report::Reach;
 use weft_api::service::{Port, ServiceStatus};
 use weft_api::{Client, Report};
-use weft_engines::Target;
+use weft_attach::Target;
 use weft_linux::container::attach::inspect;
 use weft_linux::net::netns::NetNs;
+use weft_terminal::caller::NotFoundError;
+use weft_terminal::output::joined;
 use weft_wire::PeerName;
-
-use crate::caller::NotFoundError;
-use crate::output::joined;
 
 /// The maximum number of unreachable hosts that an error message lists, so that it stays short.
 const MAX_LISTED_DOWN_HOSTS: usize = 4;
@@ -270,7 +269,7 @@ impl Names {
 /// Returns the network namespace of a running container of this host, named in the syntax of `weft attach`.
 pub(crate) async fn engine_namespace(text: &str) -> Option<NetNs> {
     let target: Target = text.parse().ok()?;
-    weft_engines::Container::find(&target).await.ok()?.ns
+    weft_attach::Container::find(&target).await.ok()?.ns
 }
 
 /// Returns the error message for a container without an address.
@@ -286,9 +285,9 @@ pub(crate) fn host_instead_of_container_message(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_status::testing::{busy, peer};
 
     use super::*;
-    use crate::testing::{busy, peer};
 
     fn names() -> Names {
         let service = json!({

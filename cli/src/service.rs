@@ -11,8 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, anyhow};
 use weft_api::routes::DEFAULT_SOCKET;
 use weft_api::values::decoded;
-pub(crate) use weft_daemon::process::program::UNIT;
 use weft_linux::system::files;
+pub(crate) use weft_process::program::UNIT;
 use weft_settings::file::{DEFAULT_CONFIG_PATH, with_values, without_saved_values};
 use weft_settings::paths::DEFAULT_STATE_DIR;
 use weft_settings::{Settings, Source, Value};
@@ -126,7 +126,7 @@ pub(crate) fn unit_of(process: &Path) -> Option<String> {
 }
 
 /// Says what must run at boot, if this host has no systemd to do it.
-pub(crate) fn note_manual_start(output: &mut crate::Output) {
+pub(crate) fn note_manual_start(output: &mut weft_terminal::output::Output) {
     if !has_systemd() {
         output.note(
             "there is no systemd here: make sure that `weft launch` runs at each boot, before the container engine",

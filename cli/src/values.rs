@@ -19,9 +19,10 @@ use clap::{Arg, ArgAction, ArgMatches, Command, Error, Parser};
 use weft_api::values::one_line;
 use weft_settings::file::ConfigFile;
 use weft_settings::{Flags, SettingsError, Syntax, spelling};
+use weft_terminal::flags;
 
+use crate::suggestions;
 use crate::variables::Variables;
-use crate::{flags, suggestions};
 
 /// The command whose arguments are the router's settings.
 pub(crate) const LAUNCH: &str = "launch";

@@ -33,6 +33,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_api::{Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, PasswordOrigin, Peer, Pending};
+use weft_process::log;
 use weft_router::Psk;
 
 use self::status_page::Overview;
@@ -40,7 +41,6 @@ use self::status_page::flows::RecentFlows;
 use crate::daemon::{Ending, Handle, settings};
 use crate::handover::Successor;
 use crate::handover::gate::Gated;
-use crate::log;
 use crate::metrics::{Deployed, Format};
 
 /// The time without an answer after which the event loop is reported as stalled.

@@ -9,9 +9,7 @@
 //! | [`state`] | what survives a restart |
 //! | `resolver` | DNS sockets and upstream servers |
 //! | [`kubernetes`] | what the API server says, as input for the peer |
-//! | [`docker`] | the processes that Docker talks to |
-//! | [`process`] | this program started once more, and its supervision |
-//! | `host`, `log` | time, randomness and the machine's identity; log lines |
+//! | `host` | time, randomness and the machine's identity |
 //!
 //! This crate parses no arguments and prints no results. The commands of `weft-cli` do that, and call the public items
 //! here.
@@ -19,17 +17,13 @@
 
 pub mod config;
 mod daemon;
-pub mod docker;
 pub mod handover;
 mod host;
 mod http;
 pub mod kubernetes;
-mod log;
 mod metrics;
-pub mod process;
 mod resolver;
 pub mod startup;
 pub mod state;
 
 pub use http::frontend::{Frontend, Watch};
-pub use log::error_priority;

@@ -10,7 +10,7 @@
 //! * The quarantine of a dead peer's addresses after a takeover; see `quarantine.rs`. Its length is in
 //!   `lease_rules.rs`.
 //!
-//! Docker's driver, in the crate `weft-engines`, also holds on to released addresses before it frees them here.
+//! Docker's driver, in the crate `weft-docker`, also holds on to released addresses before it frees them here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

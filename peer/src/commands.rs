@@ -8,12 +8,12 @@ use weft_api::container_fault::ContainerFault;
 use weft_api::inspection::Inspect;
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, gateway_bridge, roster, trust as trust_api, types as api};
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::Policy;
-use weft_desired::service::Service;
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
 use weft_router::{Psk, Target};
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::Policy;
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use crate::admission::Admission;

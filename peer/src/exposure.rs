@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use tracing::warn;
 use weft_api::{Cidr, types as api};
-use weft_desired::Masqueraded;
+use weft_rules::Masqueraded;
 use weft_wire::Network;
 
 use crate::Ticket;

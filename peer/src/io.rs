@@ -8,11 +8,11 @@ use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::Load;
 use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
-use weft_desired::policy::Labels;
-use weft_desired::{Placement, Report};
 use weft_dns::Clients;
 use weft_router::frames::macs::table::Location;
 use weft_router::{ConnId, Reason, Usage};
+use weft_rules::policy::Labels;
+use weft_rules::{Placement, Report};
 use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
 use weft_wire::{MacAddr, Network, NetworkKey, Nickname, PeerName};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_desired::{Applied, Desired, Part, ReconcileFault, Subject, Tracker};
+use weft_rules::{Applied, Desired, Part, ReconcileFault, Subject, Tracker};
 
 /// The desired state of the kernel, and the reports of the driver that applies it.
 #[derive(Debug, Default)]

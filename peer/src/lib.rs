@@ -65,11 +65,11 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use weft_api::Cidr;
 use weft_api::monitoring::Load;
-use weft_desired::Desired;
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
 use weft_router::pairing::Acquaintances;
 use weft_router::{Identity, Psk, Router, TargetState};
+use weft_rules::Desired;
 use weft_wire::{PeerName, PeerUid};
 
 pub use self::changes::{Batch, Plan, Situation, Usage, UsageCounter};

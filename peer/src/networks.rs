@@ -11,10 +11,10 @@ use std::time::Instant;
 use tracing::{debug, info, warn};
 use weft_api::project::DockerBridge;
 use weft_api::report;
-use weft_desired::LinkNames;
-use weft_desired::tables::docker_bridges::JoinedBridge;
 use weft_gossip::{Entry, Topic};
 use weft_router::networks::{Networks as Numbers, choices};
+use weft_rules::LinkNames;
+use weft_rules::tables::docker_bridges::JoinedBridge;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use crate::counted::Counted;

@@ -16,7 +16,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use weft_api::policy::NAMESPACE_LABEL;
-use weft_desired::policy::{Labels, PolicyId};
+use weft_rules::policy::{Labels, PolicyId};
 use weft_wire::{Nickname, PeerName};
 
 use crate::Failure;

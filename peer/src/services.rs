@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::{Cidr, ContainerId};
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::OutsideName;
-use weft_desired::policy::Container;
-use weft_desired::service::{Publishing, Service};
-use weft_desired::{ByHost, ServiceRules};
 use weft_gossip::{Entry, Kind, Topic};
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::OutsideName;
+use weft_rules::policy::Container;
+use weft_rules::service::{Publishing, Service};
+use weft_rules::{ByHost, ServiceRules};
 use weft_wire::{Network, PeerName};
 
 use crate::containers::Containers;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
 use weft_api::survey::{Silence, Survey};
-use weft_desired::gateway::Gateway;
+use weft_rules::gateway::Gateway;
 use weft_wire::PeerName;
 
 use crate::status::Status;

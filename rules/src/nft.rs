@@ -4,7 +4,7 @@
 //! reuses the unchanged ones makes [`diff`] cost a comparison of pointers for each, plus what changed.
 //!
 //! ```
-//! use weft_desired::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type};
+//! use weft_rules::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type};
 //!
 //! let mut table = Table::new(TableId::new(Family::Inet, "example"));
 //! table.add_set("trusted", Set::new([Type::Ifname]).with_keys(["lo"]));

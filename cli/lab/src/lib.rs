@@ -16,8 +16,9 @@
 //! Start with `layout` (the lab's parts), `spawn_node` (how a node is spawned) and `up` (the steps). The whole lab
 //! exits with one process, see `lan`; its files are in `state`.
 //!
-//! Invariant: this module is entered before any thread or runtime is started, because only a single-threaded process
+//! Invariant: this crate is entered before any thread or runtime is started, because only a single-threaded process
 //! can move into a user namespace.
+#![forbid(unsafe_code)]
 
 mod exec;
 mod host;
@@ -122,7 +123,7 @@ fn succeed(result: Result<()>) -> Result<ExitCode> {
 }
 
 /// Returns whether this process runs on a host or in a container of a lab.
-pub(super) fn is_inside() -> bool {
+pub fn is_inside() -> bool {
     std::path::Path::new(mounts::BIN).exists()
 }
 

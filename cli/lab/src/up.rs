@@ -12,7 +12,7 @@ use std::{env, fs, thread};
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use weft_api::report::{Reach, Report};
-use weft_daemon::process::program::PASSWORD;
+use weft_process::program::PASSWORD;
 
 use super::interrupt::Interruption;
 use super::lan::STAY;

@@ -11,9 +11,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use weft_desired::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type, Value};
 use weft_linux::firewall::nftables::{self, TableWriter};
 use weft_linux::system::files::try_lock;
+use weft_rules::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type, Value};
 
 use super::layout::Node;
 use super::running::Lab;

@@ -10,11 +10,11 @@ use weft_api::codes::Code;
 use weft_api::roster::{Change, Roster, SetScope};
 use weft_api::trust::{Convert, Host, Kept, Lock, Role, Trust};
 use weft_settings::parse::duration;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{joined, lines};
+use weft_terminal::table::Table;
 
 use super::network_key;
-use crate::caller::{Caller, CommandResult};
-use crate::output::{joined, lines};
-use crate::table::Table;
 
 /// The time that `weft admin init` waits for all hosts to get their certificates.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);

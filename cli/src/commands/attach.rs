@@ -10,21 +10,23 @@ use serde_json::json;
 use weft_api::codes::Code;
 use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
-use weft_engines::attach::detach::detach;
-use weft_engines::attach::expose::{self, Masquerade};
-use weft_engines::attach::{AttachOptions, attach, ensure_ranges, parse_bandwidth};
-use weft_engines::docker::runtime::hosts;
-use weft_engines::docker_client::Docker;
-use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
+use weft_attach::detach::detach;
+use weft_attach::docker_client::Docker;
+use weft_attach::expose::{self, Masquerade};
+use weft_attach::{
+    AddressSpec, AttachOptions, Container, ParseAddressError, ParseTargetError, Target, attach, ensure_ranges,
+    parse_bandwidth,
+};
+use weft_docker::runtime::hosts;
 use weft_linux::Netlink;
 use weft_linux::switch::bridge_link;
 use weft_settings::parse::{Ifname, duration};
+use weft_terminal::caller::{Caller, CommandResult, find_call_error};
+use weft_terminal::output::{joined, lines};
+use weft_weave::AttachFlags;
 use weft_wire::NetworkKey;
 
-use crate::caller::{Caller, CommandResult, find_call_error};
-use crate::commands::weave::AttachFlags;
 use crate::labels::{label, labels};
-use crate::output::{joined, lines};
 
 /// Put a container or this host on the network
 ///
@@ -403,7 +405,7 @@ async fn uses_weft_resolver(client: &Client, container: &str) -> Option<bool> {
         .flat_map(|setting| setting.value.split(','))
         .filter_map(|text| text.trim_end_matches(":53").parse().ok());
     for address in extra_addresses.chain([resolver]) {
-        if weft_engines::docker::resolver::is_used_by(&docker, container, address).await? {
+        if weft_docker::resolver::is_used_by(&docker, container, address).await? {
             return Some(true);
         }
     }
@@ -465,8 +467,9 @@ pub(super) fn set_container_once(container: &mut Option<Target>, target: Target)
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[test]
     fn the_container_that_has_an_address_is_named_with_its_host() {

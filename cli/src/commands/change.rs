@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use weft_api::Client;
-use weft_engines::docker::setup::DAEMON_JSON;
+use weft_docker::setup::DAEMON_JSON;
 use weft_linux::system::files;
+use weft_terminal::caller::{Caller, CommandResult};
 
 use super::ClientCommand;
 use super::admin::AdminCommand;
@@ -18,8 +19,7 @@ use super::network::NetworkCommand;
 use super::policy::PolicyCommand;
 use super::service::ServiceCommand;
 use super::setup::SetupCommand;
-use super::weave::commands::WeaveCommand;
-use crate::caller::{Caller, CommandResult};
+use crate::commands::weave::WeaveCommand;
 
 /// What a command may change.
 enum Subject {

@@ -10,10 +10,9 @@ use weft_api::report::ConnectionState;
 use weft_api::survey::Survey;
 use weft_peer::settling_time;
 use weft_settings::parse::{duration, peer_name};
-
-use crate::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
-use crate::output::{Paint, count, joined, lines};
-use crate::status::terminal::since;
+use weft_status::terminal::since;
+use weft_terminal::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
+use weft_terminal::output::{Paint, count, joined, lines};
 
 /// Check all hosts and their connections for problems
 ///
@@ -185,9 +184,9 @@ const MAX_RECHECKS: usize = 3;
 mod tests {
     use weft_api::survey::{Silence, Silent};
     use weft_peer::find_problems;
+    use weft_status::testing::peer;
 
     use super::*;
-    use crate::testing::peer;
 
     fn survey() -> Survey {
         let silent = [8, 9].map(|n| Silent { name: peer(n), nickname: format!("host{n}"), why: Silence::Unreachable });

@@ -9,22 +9,21 @@ use clap::{ArgAction, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use weft_api::CallError;
-use weft_api::Client;
 use weft_api::endpoint::Owner;
 use weft_api::project::Claim;
 use weft_api::types::Network;
-use weft_desired::manifest::{Manifest, OutsideName};
-use weft_engines::attach::names::{self, NameArgs};
-use weft_engines::docker::setup::domains_of_host;
-use weft_engines::docker_client::Docker;
-use weft_engines::{ParseTargetError, Target};
+use weft_api::{CallError, Client};
+use weft_attach::docker_client::Docker;
+use weft_attach::names::{self, NameArgs};
+use weft_attach::{ParseTargetError, Target};
+use weft_docker::setup::domains_of_host;
+use weft_rules::manifest::{Manifest, OutsideName};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::lines;
+use weft_terminal::table::Table;
+use weft_weave as weave;
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::attach::set_container_once;
-use crate::commands::weave;
-use crate::output::lines;
-use crate::table::Table;
 
 /// The time in which the names of a container that has ended are removed.
 const ENDED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -282,8 +281,9 @@ pub(crate) fn name_args(args: DnsNameArgs) -> anyhow::Result<NameArgs> {
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[test]
     fn a_container_keeps_the_domains_of_its_host() {

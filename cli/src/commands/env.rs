@@ -10,13 +10,13 @@ use clap::Args;
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 use weft_api::routes;
-use weft_engines::docker::proxy::{Daemon, socket_beside};
-use weft_engines::docker_client::{DockerError, socket};
+use weft_attach::docker_client::{DockerError, socket};
+use weft_docker::proxy::info::knows_runtime;
+use weft_docker::proxy::{Daemon, socket_beside};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_weave::{self as weave, proxy_listeners};
 
 use super::dns;
-use crate::caller::{Caller, CommandResult};
-use crate::commands::weave;
-use crate::commands::weave::proxy_listeners;
 
 /// Make `docker run` in this shell use the network
 ///
@@ -109,7 +109,7 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
 
     let tcp_url = current.as_deref().and_then(|current| tcp_address(&proxy, current));
     let mut env = point_to_proxy(tcp_url.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
-    match Daemon(proxy).knows_runtime().await {
+    match knows_runtime(&Daemon(proxy)).await {
         Ok(true) => {}
         Ok(false) => env.notes.push(NO_RUNTIME_NOTE.to_owned()),
         Err(error) => env.notes.push(error.to_string()),

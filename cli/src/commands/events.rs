@@ -8,8 +8,7 @@ use clap::Args;
 use serde::Serialize;
 use weft_api::monitoring::Event;
 use weft_peer::rfc3339;
-
-use crate::caller::{Caller, CommandResult};
+use weft_terminal::caller::{Caller, CommandResult};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 const SECONDS_PER_DAY: i64 = 86_400;

@@ -7,15 +7,15 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
-use weft_desired::manifest::Manifest;
+use weft_rules::manifest::Manifest;
 use weft_settings::parse::{Ifname, address};
+use weft_status::span;
+use weft_terminal::caller::{Caller, CommandResult, NotFoundError};
+use weft_terminal::output::{count, joined};
+use weft_terminal::table::Table;
 
-use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;
 use crate::labels::{label, labels};
-use crate::output::{count, joined};
-use crate::status::span;
-use crate::table::Table;
 
 /// Route containers to other subnets, or out by a fixed address
 ///

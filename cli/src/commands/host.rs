@@ -9,18 +9,18 @@ use tokio::time::Instant;
 use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report, Router};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
+use weft_status as status;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{lines, ms};
+use weft_terminal::table::{Table, or_dash};
+use weft_weave as weave;
 use weft_wire::{NetworkKey, PeerName};
 
 use super::admin::span;
 use super::host_paths::{self, PathsArgs};
 use super::network;
 use super::revoke::{self, RevokeArgs};
-use crate::caller::{Caller, CommandResult};
 use crate::commands::launch::greeting::{is_named, outcomes};
-use crate::commands::weave;
-use crate::output::{lines, ms};
-use crate::status;
-use crate::table::{Table, or_dash};
 
 /// The time in which hosts notice that a router was killed.
 const DEATH_NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -383,8 +383,9 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::{assert_snapshot, busy};
+
     use super::*;
-    use crate::testing::{assert_snapshot, busy};
 
     #[test]
     fn host_list_shows_one_row_per_host_with_faults_below() {

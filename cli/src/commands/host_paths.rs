@@ -2,10 +2,9 @@
 
 use clap::Args;
 use weft_api::paths::{HostPaths, Path, Verdict};
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::ms;
-use crate::table::{Table, or_dash};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::ms;
+use weft_terminal::table::{Table, or_dash};
 
 /// Arguments of `host paths`.
 #[derive(Debug, Clone, Args)]
@@ -81,9 +80,9 @@ fn verdict(path: &Path, all: &HostPaths) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_status::testing::assert_snapshot;
 
     use super::*;
-    use crate::testing::assert_snapshot;
 
     #[test]
     fn path_list_shows_one_row_per_path_with_its_verdict() {

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_api::trust::Invite;
-use weft_desired::tables::engine_bridges::is_of_docker;
+use weft_rules::tables::engine_bridges::is_of_docker;
 use weft_settings::parse::duration;
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::lines;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::lines;
 
 /// The default lifetime of an invitation (`--ttl`): time enough to set up a host by hand, while a leaked token soon expires.
 const DEFAULT_INVITATION_LIFETIME: &str = "1h";

@@ -12,16 +12,17 @@ use clap::Args;
 use weft_api::Client;
 use weft_api::values::decoded;
 use weft_daemon::config;
-use weft_daemon::process::program::{TOKEN, UNIT};
 use weft_daemon::startup::join::{Outcome, join};
 use weft_linux::system::executor::block_on;
 use weft_linux::system::files;
+use weft_process::program::{TOKEN, UNIT};
 use weft_settings::{Layers, Settings};
+use weft_terminal::output::Output;
 use weft_trust::Token;
 
+use crate::GlobalArgs;
 use crate::commands::launch::{self, greeting};
 use crate::service::{self, Configuration};
-use crate::{GlobalArgs, Output};
 
 /// Add this host to a network, by the line that `weft invite` printed
 ///

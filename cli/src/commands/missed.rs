@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_api::codes::Code;
 use weft_api::report::Reach;
 use weft_api::{Client, Report};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::joined;
 use weft_wire::PeerName;
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::joined;
 
 /// A set of hosts, each with its display name.
 type Hosts = BTreeMap<PeerName, String>;
@@ -129,8 +128,9 @@ fn describe(hosts: &Hosts, state: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[test]
     fn hosts_that_are_down_are_named_unless_excepted() {

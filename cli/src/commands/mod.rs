@@ -2,7 +2,7 @@
 //!
 //! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in
 //! `program::help`. `change` says what it may change. The doc comments of arguments are the help text, so they are written for operators: a machine
-//! is a host, and the router is the process on it. `weave::commands` has Weave Net's spellings.
+//! is a host, and the router is the process on it. `weave` has Weave Net's spellings.
 #![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
 mod admin;
@@ -11,7 +11,6 @@ mod attach;
 mod capture;
 mod change;
 mod check;
-mod compose;
 mod dns;
 mod env;
 mod events;
@@ -20,8 +19,8 @@ mod host;
 mod host_paths;
 mod invite;
 pub(crate) mod join;
-pub mod lab;
 pub mod launch;
+mod migrate;
 mod missed;
 mod network;
 mod network_key;
@@ -49,20 +48,20 @@ mod traffic;
 mod uninstall;
 mod version;
 pub mod watch;
-pub(crate) mod weave;
+mod weave;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use weft_api::Client;
+use weft_compose::provider;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::flags::socket;
+use weft_terminal::output::Output;
 
 use self::dns::DnsArgs;
 use self::status::StatusPart;
-use self::weave::migrate;
-use crate::Output;
-use crate::caller::{Caller, CommandResult};
-use crate::flags::socket;
 
 /// The options that every command accepts.
 #[derive(Debug, Clone, Args)]
@@ -118,9 +117,9 @@ pub enum ClientCommand {
     Migrate(migrate::MigrateArgs),
     Version(version::VersionArgs),
     #[command(hide = true)]
-    Compose(compose::ComposeArgs),
+    Compose(provider::ComposeArgs),
     #[command(flatten)]
-    Weave(weave::commands::WeaveCommand),
+    Weave(weave::WeaveCommand),
 }
 
 /// The commands of `weft debug` that call a running router.
@@ -169,8 +168,8 @@ impl ClientCommand {
             Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Version(args) => version::run(caller, &args).await,
-            Self::Compose(args) => compose::run(caller, &args).await,
-            Self::Weave(command) => weave::commands::run(caller, command).await,
+            Self::Compose(args) => provider::run(caller, &args).await,
+            Self::Weave(command) => weave::run(caller, command).await,
         }
     }
 }

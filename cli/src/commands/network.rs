@@ -3,12 +3,11 @@
 use clap::{Args, Subcommand};
 use weft_api::report::Ipam;
 use weft_api::{Cidr, Report};
+use weft_status as status;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{joined, lines};
+use weft_terminal::table::{Table, or_dash};
 use weft_wire::NetworkKey;
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::{joined, lines};
-use crate::status;
-use crate::table::{Table, or_dash};
 
 /// List networks, and manage address ranges
 #[derive(Debug, Clone, Subcommand)]
@@ -120,8 +119,9 @@ async fn remove_range(caller: &mut Caller, args: RemoveRangeArgs) -> CommandResu
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::{assert_snapshot, busy};
+
     use super::*;
-    use crate::testing::{assert_snapshot, busy};
 
     #[test]
     fn shares_are_listed_by_host_name() {

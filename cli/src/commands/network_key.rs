@@ -1,12 +1,11 @@
 //! The commands of `weft admin` that move and replace the network key.
 
-use std::fmt;
 use std::fs::{File, Permissions};
-use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
+use std::{fmt, io};
 
 use anyhow::Context;
 use serde::Serialize;
@@ -14,10 +13,10 @@ use weft_api::roster::{Change, HostRole, ReplaceKey};
 use weft_api::trust::{Lock, NetworkKey, Recover};
 use weft_api::values::decoded;
 use weft_linux::system::files;
+use weft_terminal::caller::{Caller, CommandResult, is_interactive};
+use weft_terminal::output::{joined, lines};
 
 use super::missed::MissedHosts;
-use crate::caller::{Caller, CommandResult, is_interactive};
-use crate::output::{joined, lines};
 
 /// The network key in the form that `weft admin export` prints.
 #[derive(Serialize)]

@@ -7,11 +7,11 @@ use serde::Serialize;
 use serde_json::json;
 use weft_api::types::{AddPassword, RemovePassword};
 use weft_settings::password::{generate_password, read_password};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::lines;
+use weft_terminal::table::Table;
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::missed::MissedHosts;
-use crate::output::lines;
-use crate::table::Table;
 
 /// Generate, add and remove the network's passwords
 #[derive(Debug, Clone, Args)]

@@ -17,12 +17,12 @@ use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report};
 use weft_api::service::Protocol;
 use weft_api::survey::Place;
 use weft_linux::container::poller::Poller;
+use weft_terminal::output::{micros, ms};
 use weft_wire::frame::ETHERNET_HEADER;
 use weft_wire::{NetworkKey, PeerName};
 
 use super::{host, network};
 use crate::lookup::{Names, Resolved};
-use crate::output::{micros, ms};
 
 const NO_BRIDGE: &str = "cannot send from this host's bridge";
 /// The time that a container has to answer one probe.
@@ -234,8 +234,9 @@ fn path(report: &Report, peer: PeerName, reach: Reach, may_be_fast: bool) -> any
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[test]
     fn path_description_matches_the_reachability_of_each_host() {

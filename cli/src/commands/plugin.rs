@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::FalseyValueParser;
 use weft_api::types::LogLevel;
-use weft_daemon::docker::plugin::{self, PluginConfig};
+use weft_docker::plugin::{self, PluginConfig};
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
+use weft_terminal::flags;
 
-use crate::{GlobalArgs, flags};
+use crate::GlobalArgs;
 
 /// Serve Docker's network plugin `weft`
 ///

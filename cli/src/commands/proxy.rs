@@ -1,10 +1,11 @@
 //! `weft proxy`: serves Docker's API.
 
 use clap::Args;
-use weft_daemon::docker::proxy;
+use weft_docker::proxy_process as proxy;
 use weft_settings::{Flags, Layers, Settings};
+use weft_terminal::flags;
 
-use crate::{GlobalArgs, flags};
+use crate::GlobalArgs;
 
 /// Attach the containers that are created through Docker's API to the network
 ///

@@ -10,15 +10,15 @@ use serde::Serialize;
 use weft_api::compose::{ComposeService, State};
 use weft_api::directory::{Container, Containers};
 use weft_api::{Cidr, ContainerId};
-use weft_engines::attach::list::{ListTarget, list};
+use weft_attach::list::{ListTarget, list};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{joined, lines};
+use weft_terminal::table::{Table, or_dash};
+use weft_weave as weave;
 use weft_wire::{NetworkKey, PeerName};
 
 use super::network;
-use crate::caller::{Caller, CommandResult};
-use crate::commands::weave;
 use crate::lookup::{Names, Resolved};
-use crate::output::{joined, lines};
-use crate::table::{Table, or_dash};
 
 const HEADINGS: &[&str] = &["NAME", "ADDRESS", "HOST", "NETWORK", "LABELS"];
 /// The prefixes of labels that engines and image builders add by the dozen. Only `--json` shows them.
@@ -64,7 +64,7 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
         return super::traffic::run(caller).await;
     }
     if args.projects {
-        let services = super::compose::router(&caller.client).await.compose_services().await?;
+        let services = weft_compose::provider::router(&caller.client).await.compose_services().await?;
         return caller.list(&services, &project_table(&services));
     }
     if args.all {

@@ -17,20 +17,21 @@ use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::Client;
 use weft_api::roster::Change;
-use weft_daemon::process::program::{DETACHED, STANDING_BY};
 use weft_daemon::state::Launched;
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
+use weft_process::program::{DETACHED, STANDING_BY};
 use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::paths::DEFAULT_STATE_DIR;
 use weft_settings::weave::AFTER_CRASH;
 use weft_settings::{Flags, Layers, Settings, Syntax, table};
+use weft_terminal::caller::Caller;
+use weft_terminal::output::Output;
 
-use crate::caller::Caller;
 use crate::commands::launch::{self, greeting};
 use crate::values::LAUNCH;
 use crate::variables::{ARGS, SOURCES};
-use crate::{GlobalArgs, Output, service};
+use crate::{GlobalArgs, service};
 
 /// Restart the router without losing traffic, to upgrade it or change settings
 ///

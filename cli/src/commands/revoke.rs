@@ -15,12 +15,12 @@ use weft_api::trust::{Host, RevokeHosts};
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 use weft_settings::password::{generate_revocation_password, is_revocation_password};
+use weft_terminal::caller::{Caller, CommandResult, is_interactive};
+use weft_terminal::output::lines;
 
-use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::commands::admin::{nicknames, warn_of_signed_items};
 use crate::commands::missed::MissedHosts;
 use crate::commands::password::read_or_generate;
-use crate::output::lines;
 
 /// Ban hosts that are permanently gone or compromised
 ///

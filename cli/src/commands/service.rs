@@ -6,16 +6,16 @@ use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 use weft_api::service::{Balance, DRAINED, Port, Publication, Service, ServiceStatus};
-use weft_desired::manifest::Manifest;
-use weft_desired::service::{check_clients, parse_address, parse_clients};
-use weft_engines::attach::health_override::set_health;
+use weft_attach::health_override::set_health;
+use weft_rules::manifest::Manifest;
+use weft_rules::service::{check_clients, parse_address, parse_clients};
+use weft_terminal::caller::{Caller, CommandResult, NotFoundError};
+use weft_terminal::output::{count, joined};
+use weft_terminal::table::{Table, or_dash};
 
-use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;
 use crate::labels::{label, labels};
 use crate::lookup::Names;
-use crate::output::{count, joined};
-use crate::table::{Table, or_dash};
 
 /// Balance one name and address over several containers
 ///

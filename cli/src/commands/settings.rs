@@ -2,9 +2,8 @@
 
 use clap::{Args, Subcommand};
 use weft_api::types::{ChangeSetting, Setting};
-
-use crate::caller::{Caller, CommandResult};
-use crate::table::Table;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::table::Table;
 
 /// List and change the router's settings
 ///

@@ -1,11 +1,11 @@
 //! `weft status`: the state of the router, or one part of it.
 
 use clap::{Args, ValueEnum};
+use weft_status as status;
+use weft_terminal::caller::{Caller, CommandResult, NotFoundError};
+use weft_weave as weave;
 
 use super::host;
-use crate::caller::{Caller, CommandResult, NotFoundError};
-use crate::commands::weave;
-use crate::status;
 
 /// Show problems, the hosts and this host's state
 ///
@@ -32,7 +32,7 @@ pub enum StatusPart {
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> CommandResult {
-    let report = caller.client.status().await.map_err(|error| weave::migrate::with_advice(error.into()))?;
+    let report = caller.client.status().await.map_err(|error| super::migrate::with_advice(error.into()))?;
     let router = &report.router;
     let output = &mut caller.output;
     let shown = match part {

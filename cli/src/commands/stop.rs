@@ -2,9 +2,8 @@
 
 use clap::Args;
 use weft_api::{CallError, Client};
-use weft_daemon::process::stop::wait_until_stopped;
-
-use crate::caller::{Caller, CommandResult};
+use weft_process::stop::wait_until_stopped;
+use weft_terminal::caller::{Caller, CommandResult};
 
 /// Stop the router
 ///

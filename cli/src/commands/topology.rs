@@ -6,9 +6,8 @@ use std::fmt::Write;
 
 use clap::{Args, ValueEnum};
 use weft_api::report::{Reach, Router};
+use weft_terminal::caller::{Caller, CommandResult};
 use weft_wire::PeerName;
-
-use crate::caller::{Caller, CommandResult};
 
 /// Draw the hosts and their connections
 #[derive(Debug, Clone, Args)]
@@ -131,8 +130,9 @@ fn escaped(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[test]
     fn every_host_and_every_connection_is_drawn_once() {

@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use weft_api::monitoring::ContainerTraffic;
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::joined;
-use crate::table::Table;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::joined;
+use weft_terminal::table::Table;
 
 const MEASURING_TIME: Duration = Duration::from_secs(1);
 

@@ -2,9 +2,8 @@
 
 use clap::Args;
 use serde::Serialize;
-
-use crate::caller::{Caller, CommandResult};
-use crate::commands::weave;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_weave as weave;
 
 /// Print the version, and the router's if it differs
 #[derive(Debug, Clone, Args)]

@@ -2,8 +2,8 @@
 //! they call the program as `weave` or as `weft`.
 
 use clap::Subcommand;
+use weft_terminal::caller::{Caller, CommandResult};
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::{attach, dns, env, host, network, report, setup};
 
 /// Weave Net's commands. The help of each names weft's own spelling, if there is one.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_api::values::{secret, without_remark};
-use weft_daemon::process::program::{PASSWORD, TOKEN};
+use weft_process::program::{PASSWORD, TOKEN};
 
 use super::sources::{EnvFileRecord, LineWarning, Risk};
 use super::syntax::{Assignment, Entry, Oddity};

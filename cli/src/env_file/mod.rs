@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
-use weft_daemon::process::program::{PASSWORD, is_service};
 use weft_linux::system::files;
+use weft_process::program::{PASSWORD, is_service};
 
 use self::changes::EnvChanges;
 pub(crate) use self::sources::{EnvFileRecord, PasswordState};

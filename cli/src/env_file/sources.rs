@@ -7,7 +7,7 @@ use std::env;
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
-use weft_daemon::process::program::PASSWORD;
+use weft_process::program::PASSWORD;
 
 use super::syntax::words;
 use crate::variables::{ARGS, SOURCES, mentions};

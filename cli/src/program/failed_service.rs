@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use weft_api::routes::{DEFAULT_SOCKET, failure_beside};
-use weft_daemon::docker::plugin;
+use weft_docker::plugin;
 use weft_linux::system::files;
 
 use crate::env_file;

@@ -13,18 +13,19 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use weft_daemon::startup::AlreadyRunning;
+use weft_lab::{self as lab, LabArgs};
 use weft_settings::weave::is_called_as_weave;
 use weft_settings::{Layers, Settings};
+use weft_terminal::exit;
+use weft_terminal::output::{Output, summary, with_causes};
 
 use self::help::Headings;
-use crate::commands::lab::{self, LabArgs};
 use crate::commands::launch::{self, LaunchArgs};
 use crate::commands::proxy::{self, ProxyArgs};
 use crate::commands::state::{self, StateArgs};
 use crate::commands::{self, ClientCommand, DebugCommand, GlobalArgs, join, plugin, restart};
 use crate::env_file::{self, EnvFileRecord};
 use crate::values::{self, ParsedCommand};
-use crate::{Output, exit, summary, with_causes};
 
 /// One network for containers on many hosts
 #[derive(Parser)]
@@ -147,7 +148,7 @@ fn fail(json: bool, text: &str) {
 
 /// Marks the next line as an error for systemd's journal, if standard error leads there.
 fn eprint_priority() {
-    let _ = io::stderr().write_all(weft_daemon::error_priority().as_bytes());
+    let _ = io::stderr().write_all(weft_process::log::error_priority().as_bytes());
 }
 
 /// Returns whether `--json` is among arguments that cannot be parsed.

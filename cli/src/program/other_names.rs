@@ -5,11 +5,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
 
-use weft_engines::cni::{self, netavark};
-use weft_engines::docker::runtime;
-
-use crate::commands::weave;
-use crate::{Output, exit, with_causes};
+use weft_cni::{self as cni, netavark};
+use weft_docker::runtime;
+use weft_terminal::exit;
+use weft_terminal::output::{Output, with_causes};
+use weft_weave as weave;
 
 /// Handles the commands that container engines run for each container. They must be very cheap, so they are recognized
 /// by name alone.

@@ -2,9 +2,13 @@
 //!
 //! Labels, columns and wording follow Weave Net where it has them, since scripts parse them. Anything that weft adds
 //! goes on separate lines or in trailing columns.
+#![forbid(unsafe_code)]
 
 mod lines;
-pub(crate) mod terminal;
+pub mod terminal;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod testing;
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
@@ -14,11 +18,11 @@ use weft_api::endpoint::Owner;
 use weft_api::report::{
     Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Peer, Reach, Reclaim, Report, Router,
 };
-use weft_engines::Target;
+use weft_attach::Target;
+use weft_terminal::output::{self, Paint, joined, lines};
 use weft_wire::PeerName;
 
-pub(crate) use self::lines::Lines;
-use crate::output::{self, Paint, joined, lines};
+pub use self::lines::Lines;
 
 /// Formats the output of `weft status` for a pipe: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
@@ -135,7 +139,7 @@ pub fn pools(report: &Report, paint: Paint) -> String {
 }
 
 /// Returns a line for each peer that owns a share of the pool.
-pub(crate) fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> {
+pub fn owners(ipam: &Ipam, paint: Paint) -> impl Iterator<Item = String> {
     ipam.owners.iter().enumerate().map(move |(i, owner)| {
         let who = name_and_nickname(&owner.peer, &owner.nickname);
         let share = percent(owner.permille);
@@ -160,7 +164,7 @@ pub fn addresses(ipam: &Ipam, paint: Paint) -> String {
 type PeerFormatter<'a> = &'a dyn Fn(&PeerName, &str) -> String;
 
 /// Returns the lines about a pool's pending requests, conflicts, electors and takeovers.
-pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, format_peer: PeerFormatter<'_>) -> Vec<String> {
+pub fn pool_notes(ipam: &Ipam, paint: Paint, format_peer: PeerFormatter<'_>) -> Vec<String> {
     let pending = ipam.pending.iter().map(|pending| {
         let label = paint.fair("pending:");
         let who = pending.container.short();
@@ -218,7 +222,7 @@ fn reclaim(reclaim: &Reclaim, paint: Paint, format_peer: PeerFormatter<'_>) -> S
 }
 
 /// Formats a duration in its two largest units, such as `3m20s`.
-pub(crate) fn span(seconds: u64) -> String {
+pub fn span(seconds: u64) -> String {
     let minutes = seconds / 60;
     let hours = seconds / 3600;
     match (hours, minutes) {
@@ -243,7 +247,7 @@ fn router(text: &mut Lines, router: &Router, paint: Paint) {
 }
 
 /// Appends the end of the router's section, which `weave status` has too.
-pub(crate) fn mesh_lines(text: &mut Lines, router: &Router) {
+pub fn mesh_lines(text: &mut Lines, router: &Router) {
     text.line("PeerDiscovery", enabled(router.discovery));
     text.line("Targets", router.targets.len());
     text.line("Connections", counted_connections(&router.connections));
@@ -251,12 +255,13 @@ pub(crate) fn mesh_lines(text: &mut Lines, router: &Router) {
     text.line("TrustedSubnets", or_none(&router.trusted_subnets));
 }
 
-pub(crate) const fn enabled(is_on: bool) -> &'static str {
+/// Returns Weave Net's word for a feature that is on or off.
+pub const fn enabled(is_on: bool) -> &'static str {
     if is_on { "enabled" } else { "disabled" }
 }
 
 /// Appends the beginning of a pool's section, which `weave status` has too.
-pub(crate) fn pool_lines(text: &mut Lines, ipam: &Ipam) {
+pub fn pool_lines(text: &mut Lines, ipam: &Ipam) {
     text.service("ipam");
     text.line("Status", &ipam.status);
     text.line("Range", ipam.range);
@@ -283,7 +288,7 @@ fn dns_section(text: &mut Lines, dns: &Dns) {
 }
 
 /// Appends the end of the DNS section, which `weave status` has too.
-pub(crate) fn resolver_lines(text: &mut Lines, dns: &Dns) {
+pub fn resolver_lines(text: &mut Lines, dns: &Dns) {
     let upstream: Vec<String> = dns.upstream.iter().map(server).collect();
     text.line("Upstream", or_none(&upstream));
     text.line("TTL", dns.ttl);
@@ -338,7 +343,7 @@ fn connection(connection: &Connection, paint: Paint) -> String {
 }
 
 /// Formats the details of a connection, besides its state.
-pub(crate) fn info(connection: &Connection) -> String {
+pub fn info(connection: &Connection) -> String {
     match connection.state {
         ConnectionState::Established | ConnectionState::Pending => open_connection_info(connection),
         ConnectionState::Failed | ConnectionState::Retrying => closed_connection_info(connection),
@@ -441,7 +446,7 @@ fn percent(permille: u16) -> String {
 
 /// Formats a number of addresses, in scientific notation if it is huge, as in IPv6 ranges. The router's counts saturate
 /// at 64 bits.
-pub(crate) fn count(addresses: u64) -> String {
+pub fn count(addresses: u64) -> String {
     match addresses {
         u64::MAX => "2^64+".to_owned(),
         0..1_000_000_000_000 => addresses.to_string(),

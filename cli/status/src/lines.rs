@@ -4,21 +4,23 @@ use std::fmt::{Display, Write};
 
 /// Lines with right-aligned labels.
 #[derive(Default)]
-pub(crate) struct Lines(pub(crate) String);
+pub struct Lines(pub String);
 
 impl Lines {
     /// Starts a section with a blank line and the heading `Service: NAME`.
-    pub(crate) fn service(&mut self, name: &str) {
+    pub fn service(&mut self, name: &str) {
         self.blank();
         self.line("Service", name);
     }
 
-    pub(crate) fn line(&mut self, label: &str, value: impl Display) {
+    /// Adds a value behind its label.
+    pub fn line(&mut self, label: &str, value: impl Display) {
         // Writing to a String cannot fail.
         let _ = writeln!(self.0, "{label:>LABEL_WIDTH$}: {value}");
     }
 
-    pub(crate) fn blank(&mut self) {
+    /// Adds an empty line.
+    pub fn blank(&mut self) {
         self.0.push('\n');
     }
 }

@@ -3,12 +3,12 @@
 use weft_api::Report;
 use weft_api::monitoring::Problem;
 use weft_peer::utc;
+use weft_terminal::output::{Paint, count, joined, lines};
 
 use super::container_count;
-use crate::output::{Paint, count, joined, lines};
 
 /// Formats the status around `hosts`, a table with one line for each host.
-pub(crate) fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
+pub fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
     let problems = &report.problems;
     let verdict = if problems.is_empty() {
         paint.good("This host sees no problems.") + "\n"
@@ -22,7 +22,7 @@ pub(crate) fn overview(report: &Report, hosts: &str, paint: Paint) -> String {
 }
 
 /// Formats the time at which a problem began, to follow its hosts.
-pub(crate) fn since(problem: &Problem) -> String {
+pub fn since(problem: &Problem) -> String {
     problem.since.map(|since| format!(", since {}", utc(since))).unwrap_or_default()
 }
 

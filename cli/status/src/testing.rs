@@ -8,8 +8,8 @@ use weft_api::types::Network;
 use weft_wire::PeerName;
 
 /// Compares a text with the snapshot file of this name. `UPDATE_SNAPSHOTS=1` overwrites the file instead.
-pub(crate) fn assert_snapshot(name: &str, text: &str) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/snapshots");
+pub fn assert_snapshot(name: &str, text: &str) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/snapshots");
     let path = dir.join(name);
     if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
         fs::create_dir_all(&dir).unwrap();
@@ -24,12 +24,12 @@ pub(crate) fn assert_snapshot(name: &str, text: &str) {
 }
 
 /// Returns the peer name of `hostN` in the sample reports.
-pub(crate) fn peer(n: u8) -> PeerName {
+pub fn peer(n: u8) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, n])
 }
 
 /// Returns the report of a router that has just started, without peers or containers.
-pub(crate) fn fresh() -> Report {
+pub fn fresh() -> Report {
     let us = Peer {
         name: peer(1),
         nickname: "host1".to_owned(),
@@ -77,6 +77,6 @@ pub(crate) fn fresh() -> Report {
 }
 
 /// Returns the report of a router with peers, containers and a fault of each kind.
-pub(crate) fn busy() -> Report {
-    serde_json::from_str(include_str!("../tests/snapshots/status-busy.json")).unwrap()
+pub fn busy() -> Report {
+    serde_json::from_str(include_str!("../../tests/snapshots/status-busy.json")).unwrap()
 }

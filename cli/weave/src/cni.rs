@@ -13,14 +13,14 @@ use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 use weft_api::{Cidr, Client, ContainerId, routes};
 use weft_linux::system::executor::block_on;
+use weft_terminal::output::with_causes;
 
-use crate::commands::weave::{NAME, variable};
-use crate::with_causes;
+use crate::{NAME, variable};
 
 /// The name of the plugin that attaches.
-pub(crate) const NET: &str = "weave-net";
+pub const NET: &str = "weave-net";
 /// The name of the plugin that allocates.
-pub(crate) const IPAM: &str = "weave-ipam";
+pub const IPAM: &str = "weave-ipam";
 
 /// The CNI versions whose results have `ip4` instead of `ips`. The first is assumed if a configuration names none.
 const OLD_VERSIONS: [&str; 2] = ["0.1.0", "0.2.0"];
@@ -33,7 +33,7 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const FAILED: u32 = 100;
 
 /// Returns the holder id for a container's addresses from `weave-ipam`, or from Weave Net before a migration.
-pub(crate) fn holder(container: &str) -> anyhow::Result<ContainerId> {
+pub fn holder(container: &str) -> anyhow::Result<ContainerId> {
     Ok(ContainerId::new(format!("{HOLDER_PREFIX}{container}"))?)
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn holder(container: &str) -> anyhow::Result<ContainerId> {
 pub(crate) const HOLDER_PREFIX: &str = "weave-ipam:";
 
 /// Runs the plugin of this name, [`NET`] or [`IPAM`], as the environment and standard input say.
-pub(crate) fn run(name: &str) -> ExitCode {
+pub fn run(name: &str) -> ExitCode {
     let mut text = String::new();
     let _ = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
     let config = serde_json::from_str::<Map<_, _>>(&text).map(Value::Object);
@@ -124,8 +124,7 @@ fn check(config: &Value) -> anyhow::Result<()> {
 /// Translates a `weave-net` configuration into one for weft's plugin with the same effect.
 fn translated(config: &Value, version: &str) -> Value {
     let version = if OLD_VERSIONS.contains(&version) { VERSIONS[2] } else { version };
-    let mut translated =
-        json!({ "cniVersion": version, "type": weft_engines::cni::NAME, "hairpinMode": true, "ipam": {} });
+    let mut translated = json!({ "cniVersion": version, "type": weft_cni::NAME, "hairpinMode": true, "ipam": {} });
     for key in ["name", "mtu", "hairpinMode", "dns", "prevResult", "args", "cni.dev/valid-attachments"] {
         if let Some(value) = config.get(key) {
             translated[key] = value.clone();
@@ -163,7 +162,7 @@ fn translated(config: &Value, version: &str) -> Value {
 /// Runs weft's plugin; returns its result, if it has one.
 fn delegate(config: &Value) -> anyhow::Result<Option<Value>> {
     let mut plugin = Command::new("/proc/self/exe");
-    plugin.arg0(weft_engines::cni::NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
+    plugin.arg0(weft_cni::NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut plugin = plugin.spawn().context("cannot run weft's plugin")?;
     if let Some(mut input) = plugin.stdin.take() {
         input.write_all(config.to_string().as_bytes())?;

@@ -8,10 +8,9 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use clap::{Args, Command};
-use weft_engines::docker::proxy::{Endpoint, place};
+use weft_docker::proxy::{Endpoint, place};
 use weft_settings::{Layers, ProxySettings, Settings, Source};
-
-use crate::flags;
+use weft_terminal::flags;
 
 /// Flags of `launch` that have no effect, with what happens instead.
 const UNUSED: [(&[&str], &str); 6] = [
@@ -34,7 +33,7 @@ const UNUSED: [(&[&str], &str); 6] = [
 const OPEN_PROXY: &str = "whoever reaches the proxy's port controls this host: to require a client certificate, add --tlsverify with --tlscacert, --tlscert and --tlskey";
 
 /// Returns notes on the Weave Net flags of `launch` that are unsafe or have no effect.
-pub(crate) fn launch_notes(settings: &Settings) -> Vec<String> {
+pub fn launch_notes(settings: &Settings) -> Vec<String> {
     let mut notes = Vec::new();
     let has_port =
         settings.proxy.docker_host.iter().any(|address| !address.starts_with("unix://") && !address.starts_with('/'));
@@ -50,7 +49,7 @@ pub(crate) fn launch_notes(settings: &Settings) -> Vec<String> {
 }
 
 /// Returns the `-H` addresses of the proxy on this socket in the format of `DOCKER_HOST`, or `None` if no proxy runs.
-pub(crate) fn proxy_listeners(socket: &Path) -> Option<Vec<String>> {
+pub fn proxy_listeners(socket: &Path) -> Option<Vec<String>> {
     let settings = proxy_settings(place::arguments(socket)?)?;
     let addresses = settings.docker_host.iter().filter_map(|address| match address.parse().ok()? {
         Endpoint::Tcp(address) => Some(format!("tcp://{address}")),

@@ -15,9 +15,9 @@ use weft_settings::weave::{CALLED_AS_WEAVE, NAME, to_weft_holder};
 use super::docker_host::{ClientOptions, DockerHost, listening_on_loopback};
 
 /// The Weave Net release whose commands and output are emulated.
-pub(crate) const VERSION: &str = "2.8.1";
+pub const VERSION: &str = "2.8.1";
 /// The default socket of Weave Net's proxy.
-pub(crate) const PROXY_SOCKET: &str = "/var/run/weave/weave.sock";
+pub const PROXY_SOCKET: &str = "/var/run/weave/weave.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
 
 /// Weave Net's environment variables, each with weft's equivalent.
@@ -53,7 +53,7 @@ const REMOVED: [&str; 9] = [
 ];
 
 /// Returns the error message for `weave WORDS`, if that command has been removed.
-pub(crate) fn removed(words: &[OsString]) -> Option<String> {
+pub fn removed(words: &[OsString]) -> Option<String> {
     let command = first_command(words)?;
     if !REMOVED.contains(&command) {
         return None;
@@ -65,11 +65,11 @@ pub(crate) fn removed(words: &[OsString]) -> Option<String> {
 
 /// The settings for a `weave` command that depend on this host and its Docker.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostSettings {
+pub struct HostSettings {
     /// The proxy's address, for a launch that names none.
     listener: Option<String>,
     /// A note that explains why the proxy has no TCP port, though Weave Net would open one.
-    pub(crate) note: Option<&'static str>,
+    pub note: Option<&'static str>,
     /// Docker's socket, if it is not the usual one.
     docker_socket: Option<String>,
     /// True if `DOCKER_HOST` must be unset, so that this host's Docker is reached at its socket.
@@ -83,7 +83,7 @@ impl HostSettings {
     ///
     /// # Errors
     /// The variable names a Docker that weft cannot use; the text says what to do.
-    pub(crate) fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
+    pub fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let mut surroundings = Self::from_docker_host(words, &variable)?;
         if first_command(words) != Some("launch") {
             return Ok(surroundings);
@@ -152,7 +152,7 @@ impl HostSettings {
     }
 
     /// Builds the invocation of `program` that is equivalent to `weave WORDS` on this host.
-    pub(crate) fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
+    pub fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
         // Only peers follow `--`.
         let end = words.iter().position(|word| word == "--");
         let (flags, peers) = words.split_at(end.unwrap_or(words.len()));
@@ -173,7 +173,7 @@ impl HostSettings {
 }
 
 /// Returns the IPv4 address of Docker's bridge.
-pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
+pub async fn docker_bridge_address() -> Option<IpAddr> {
     let bridge = variable("DOCKER_BRIDGE").unwrap_or_else(|| "docker0".to_owned());
     let addresses = Netlink::new().ok()?.list_addresses(&bridge).await.ok()?;
     addresses.into_iter().map(|cidr| cidr.addr()).find(IpAddr::is_ipv4)
@@ -221,12 +221,12 @@ fn has_flag(words: &[OsString], prefix: &str) -> bool {
 }
 
 /// Returns an environment variable of this process, unless it is empty.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Returns the name of the container with Weave Net's router.
-pub(crate) fn container_name() -> String {
+pub fn container_name() -> String {
     variable("WEAVE_CONTAINER_NAME").unwrap_or_else(|| NAME.to_owned())
 }
 

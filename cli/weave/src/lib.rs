@@ -1,23 +1,20 @@
-//! All commands that exist for users of Weave Net.
+//! What weft imitates of Weave Net. The commands that use it are in `weft-cli`, with the migration of a running cluster.
 //!
-//! `commands` has the commands that only Weave Net spells this way, and `invocation` translates a command that was
-//! typed as `weave`. `flags` has the options that weft has no use for, `report` the fields of `weave report -f`, and
-//! `status` the text of `weave status`. `cni` has Weave Net's CNI plugins, `programs` and `setup` put weft in the place
-//! of its files, and `migrate` moves a running cluster.
+//! [`invocation`] translates a command that was typed as `weave`. `flags` has the options that weft has no use for,
+//! [`mod@report`] the fields of `weave report -f`, and [`status`] the text of `weave status`. [`cni`] has Weave Net's CNI
+//! plugins, and [`programs`] puts weft in the place of its files.
+#![forbid(unsafe_code)]
 
-pub(crate) mod cni;
-pub(super) mod commands;
+pub mod cni;
 mod docker_host;
 mod flags;
-pub(crate) mod invocation;
-pub(super) mod migrate;
-mod programs;
-pub(crate) mod report;
-pub(super) mod setup;
-pub(crate) mod status;
+pub mod invocation;
+pub mod programs;
+pub mod report;
+pub mod status;
 
-pub(crate) use flags::AttachFlags;
-pub(crate) use flags::{launch_notes, proxy_listeners};
-pub(crate) use invocation::{VERSION, docker_bridge_address, variable};
-pub(crate) use report::{owned, proxy_addresses, report};
-pub(crate) use weft_settings::weave::{NAME, displayed_id, is_called_as_weave, to_weave_holder, to_weft_holder};
+pub use flags::AttachFlags;
+pub use flags::{launch_notes, proxy_listeners};
+pub use invocation::{VERSION, docker_bridge_address, variable};
+pub use report::{owned, proxy_addresses, report};
+pub use weft_settings::weave::{NAME, displayed_id, is_called_as_weave, to_weave_holder, to_weft_holder};

@@ -6,17 +6,17 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use weft_engines::cni::setup;
+use weft_cni::setup;
 
 use super::cni;
-use crate::commands::weave::{NAME, variable};
+use crate::{NAME, variable};
 
 /// A word that only Weave Net's script has, within its first [`MARKER_SEARCH_LEN`] bytes.
 const SCRIPT_MARKER: &str = "weaveexec";
 const MARKER_SEARCH_LEN: u64 = 64 << 10;
 
 /// Returns the paths of Weave Net's script and CNI plugins on this host.
-pub(crate) fn installed() -> Vec<PathBuf> {
+pub fn installed() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).filter_map(|dir| fs::canonicalize(dir).ok());
     let mut found: Vec<_> = folders.map(|dir| dir.join(NAME)).filter(|file| is_script(file)).collect();
@@ -27,35 +27,35 @@ pub(crate) fn installed() -> Vec<PathBuf> {
 }
 
 /// Returns the directory in which Weave Net installs its CNI plugins.
-pub(crate) fn plugin_folder() -> PathBuf {
+pub fn plugin_folder() -> PathBuf {
     variable("WEAVE_CNI_PLUGIN_DIR").map_or_else(|| setup::BIN_DIR.into(), PathBuf::from)
 }
 
 /// Returns the paths that Weave Net's CNI plugins have in a directory.
-pub(crate) fn plugins(folder: &Path) -> impl Iterator<Item = PathBuf> {
+pub fn plugins(folder: &Path) -> impl Iterator<Item = PathBuf> {
     [cni::NET, cni::IPAM].map(|name| folder.join(name)).into_iter()
 }
 
 /// Returns whether a file is Weave Net's script.
-pub(crate) fn is_script(path: &Path) -> bool {
+pub fn is_script(path: &Path) -> bool {
     let mut text = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(MARKER_SEARCH_LEN).read_to_end(&mut text));
     read.is_ok() && text.starts_with(b"#!") && String::from_utf8_lossy(&text).contains(SCRIPT_MARKER)
 }
 
 /// Returns whether a link points to this program, or to an earlier installation of it.
-pub(crate) fn is_ours(link: &Path) -> bool {
+pub fn is_ours(link: &Path) -> bool {
     fs::read_link(link)
         .is_ok_and(|target| target.ends_with("weft") || std::env::current_exe().is_ok_and(|own| own == target))
 }
 
 /// Returns the path at which a program is kept while a link to weft replaces it.
-pub(crate) fn aside(path: &Path) -> PathBuf {
+pub fn aside(path: &Path) -> PathBuf {
     path.with_extension("before-weft")
 }
 
 /// Puts a link to weft at this path, and keeps what was there.
-pub(crate) fn replace(path: &Path) -> anyhow::Result<()> {
+pub fn replace(path: &Path) -> anyhow::Result<()> {
     set_aside_and_link(path).with_context(|| format!("cannot put a link to weft at {}", path.display()))
 }
 
@@ -69,7 +69,7 @@ fn set_aside_and_link(path: &Path) -> std::io::Result<()> {
 }
 
 /// Removes the link to weft at this path, and puts the original program back.
-pub(crate) fn restore(path: &Path) -> anyhow::Result<()> {
+pub fn restore(path: &Path) -> anyhow::Result<()> {
     unlink_and_put_back(path).with_context(|| format!("cannot put {} back", path.display()))
 }
 

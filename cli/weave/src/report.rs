@@ -9,18 +9,18 @@ use std::path::Path;
 use serde_json::{Value, json};
 use weft_api::report::{Connection, Dns, Encryption, Ipam, Overlay, Peer, Router};
 use weft_api::{Cidr, Report, routes};
-use weft_engines::docker::proxy::socket_beside;
+use weft_docker::proxy::socket_beside;
+use weft_settings::weave::{self, NAME};
+use weft_status as status;
 
 use super::invocation::VERSION;
 use super::{cni, proxy_listeners};
-use crate::status;
-use weft_settings::weave::{self, NAME};
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// Returns the proxy's addresses, with the socket that `weft env` selects last, or `None` if the proxy does not run.
-pub(crate) fn proxy_addresses() -> Option<Vec<String>> {
+pub fn proxy_addresses() -> Option<Vec<String>> {
     let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
     let mut addresses = proxy_listeners(&socket)?;
     addresses.push(format!("unix://{}", socket.display()));
@@ -33,7 +33,7 @@ pub(super) fn as_sleeve(text: &str) -> String {
 }
 
 /// Returns each holder on this host with its addresses, as Weave Net's `GET /ip` does.
-pub(crate) fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
+pub fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
     let mut owned = BTreeMap::<_, Vec<_>>::new();
     for held in report.holders() {
         owned.entry(holder(held.container.as_str())).or_default().push(held.cidr);
@@ -49,7 +49,7 @@ fn holder(id: &str) -> &str {
 }
 
 /// Converts weft's status report to the JSON of `weave report`.
-pub(crate) fn report(report: &Report) -> Value {
+pub fn report(report: &Report) -> Value {
     let mut whole = json!({
         "Ready": true,
         "Version": VERSION,

@@ -5,14 +5,14 @@ use std::path::Path;
 use weft_api::Report;
 use weft_api::report::{Connection, Encryption};
 use weft_settings::paths::DEFAULT_PLUGIN_SOCKET;
+use weft_status::{self as status, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
+use weft_terminal::output::{Paint, lines};
 
 use super::report::{as_sleeve, proxy_addresses};
-use crate::commands::weave::{NAME, VERSION};
-use crate::output::{Paint, lines};
-use crate::status::{self, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
+use crate::{NAME, VERSION};
 
 /// Formats the output of plain `weave status`.
-pub(crate) fn overview(report: &Report) -> String {
+pub fn overview(report: &Report) -> String {
     let router = &report.router;
     let mut text = Lines::default();
     text.blank();
@@ -45,11 +45,11 @@ pub(crate) fn overview(report: &Report) -> String {
 }
 
 /// Formats the output of `weave status connections`, with one connection on each line.
-pub(crate) fn connections(connections: &[Connection]) -> String {
+pub fn connections(connections: &[Connection]) -> String {
     lines(status::connections(connections, Paint::Plain).lines().map(as_sleeve))
 }
 
 /// Formats each owner's share of the default range, and nothing else: scripts add these lines up.
-pub(crate) fn ipam(report: &Report) -> String {
+pub fn ipam(report: &Report) -> String {
     lines(report.ipam.iter().flat_map(|ipam| status::owners(ipam, Paint::Plain)))
 }

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use tokio::sync::oneshot;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use weft_attach::find;
 use weft_dataplane::Leftovers;
-use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
 use weft_peer::state::KnownHosts;
 use weft_peer::{Effect, Failure, HostWarning, Input, Peer, ReplyData, Ticket};

@@ -22,9 +22,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
-use weft_desired::Part;
-use weft_desired::Tracker;
 use weft_peer::{HostWarning, Input, Now, Peer};
+use weft_rules::Part;
+use weft_rules::Tracker;
 use weft_settings::Settings;
 use weft_wire::Nickname;
 
@@ -86,7 +86,7 @@ pub(crate) enum Ending {
 pub(crate) struct Sources {
     pub(crate) mailbox: mpsc::Receiver<Event>,
     pub(crate) data_plane: mpsc::Receiver<weft_dataplane::Report>,
-    pub(crate) kernel: mpsc::Receiver<weft_desired::Report>,
+    pub(crate) kernel: mpsc::Receiver<weft_rules::Report>,
 }
 
 impl Daemon {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::monitoring::Load;
-use weft_desired::{Part, ServiceRules};
 use weft_peer::{Failure, HostWarning, Input, Situation, Usage, UsageCounter};
+use weft_rules::{Part, ServiceRules};
 use weft_settings::Settings;
 
 use super::{Daemon, Handle};

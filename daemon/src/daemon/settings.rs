@@ -2,10 +2,11 @@
 
 use tracing::{info, warn};
 use weft_peer::{Failure, Input, Now, Setting as Changed};
+use weft_process::log;
 use weft_settings::{Settings, Source, Value, table};
 
 use super::{Daemon, Handle};
-use crate::{config, log};
+use crate::config;
 
 /// The settings that can change without a restart, each with the peer's name for it if it concerns the peer.
 const RELOADABLE: [(&str, Option<Changed>); 6] = [

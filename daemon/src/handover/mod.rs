@@ -145,10 +145,10 @@ mod tests {
     #[test]
     fn handovers_of_release_0_5_0_are_read_without_loss_with_and_without_connections() {
         for (recorded, connections) in [
-            (include_str!("../../tests/released/0.5.0/handover-certificates.json"), 3),
-            (include_str!("../../tests/released/0.5.0/handover-password.json"), 2),
-            (include_str!("../../tests/released/0.5.0/handover-open.json"), 2),
-            (include_str!("../../tests/released/0.5.0/handover-alone.json"), 0),
+            (include_str!("../../../tests/released/0.5.0/handover-certificates.json"), 3),
+            (include_str!("../../../tests/released/0.5.0/handover-password.json"), 2),
+            (include_str!("../../../tests/released/0.5.0/handover-open.json"), 2),
+            (include_str!("../../../tests/released/0.5.0/handover-alone.json"), 0),
         ] {
             let messages = Vec::from_iter(recorded.lines().map(read_without_loss));
             let [Message::Offer(offer), Message::Sessions(sessions)] = &messages[..] else {

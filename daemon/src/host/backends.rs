@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::service::Protocol;
-use weft_desired::ServiceRules;
-use weft_desired::policy::ContainerList;
-use weft_desired::service::{Service, balance};
 use weft_linux::container::inside;
 use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::system::executor::block_on;
 use weft_peer::{HostWarning, Situation};
+use weft_rules::ServiceRules;
+use weft_rules::policy::ContainerList;
+use weft_rules::service::{Service, balance};
 
 /// The time that a program has to open its first port. One that needs longer needs a health check.
 const START_TIME: Duration = Duration::from_secs(120);

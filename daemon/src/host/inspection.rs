@@ -10,13 +10,13 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 use weft_api::inspection::{Inspect, Inspection, Passage};
-use weft_desired::policy::{self, denied};
 use weft_linux::container::inside;
 use weft_linux::container::poller::Poller;
 use weft_linux::firewall::nftables;
 use weft_linux::sockets::packet::PacketReceiver;
 use weft_linux::system::executor::block_on;
 use weft_peer::{AttachPoint, Failure};
+use weft_rules::policy::{self, denied};
 
 /// The time for which a container is polled or a connection watched: well within the timeout of a survey.
 const INSPECTION_TIMEOUT: Duration = Duration::from_millis(1200);

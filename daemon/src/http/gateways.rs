@@ -4,10 +4,10 @@ use axum::extract::State;
 use axum::routing::{delete, get};
 use axum::{Json, Router};
 use weft_api::{ContainerId, gateway as api, routes};
-use weft_desired::gateway::{GatewayError, check};
-use weft_desired::manifest::Manifest;
 use weft_gossip::Kind;
 use weft_peer::{Failure, GatewayView, Goal, Peer};
+use weft_rules::gateway::{GatewayError, check};
+use weft_rules::manifest::Manifest;
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, manifests};

@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use weft_api::manifest::{AppliedManifests, ApplyManifests};
 use weft_api::roster::Change;
 use weft_api::{Cidr, routes};
-use weft_desired::manifest::Manifest;
 use weft_gossip::Kind;
 use weft_peer::{Batch, Failure, Peer, Pending, Plan};
+use weft_rules::manifest::Manifest;
 
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, addresses, command};

@@ -11,12 +11,12 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 use weft_api::bypass::Bypasses;
 use weft_api::{policy as api, routes};
-use weft_desired::manifest::Manifest;
-use weft_desired::nft::Element;
-use weft_desired::policy::{self, Packet, admit, denied};
 use weft_gossip::Kind;
 use weft_linux::firewall::nftables;
 use weft_peer::{Failure, Goal, Peer, PolicyInForce, PolicyView};
+use weft_rules::manifest::Manifest;
+use weft_rules::nft::Element;
+use weft_rules::policy::{self, Packet, admit, denied};
 
 use super::diagnosis::wait_for;
 use super::unique_keys::UniqueKeys;

@@ -7,10 +7,10 @@ use axum::http::StatusCode;
 use axum::routing::{delete, get, put};
 use axum::{Json, Router};
 use weft_api::{ContainerId, routes, service as api};
-use weft_desired::manifest::Manifest;
-use weft_desired::service::check;
 use weft_gossip::Kind;
 use weft_peer::{Failure, Goal, Peer, ServiceView};
+use weft_rules::manifest::Manifest;
+use weft_rules::service::check;
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, manifests};

@@ -26,13 +26,13 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use weft_api::ContainerId;
 use weft_api::policy::SetLabels;
-use weft_desired::policy::Labels;
 use weft_kubernetes::{
     Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Update, WatchTimeouts,
     reflect,
 };
 use weft_linux::system::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
+use weft_rules::policy::Labels;
 
 pub(crate) use pod::{PodRef, is_name_byte};
 use view::{Kind, Mirrored, View};

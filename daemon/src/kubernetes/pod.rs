@@ -4,8 +4,8 @@ use std::fmt::{self, Write};
 
 use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL, selectable};
 use weft_api::service::{HEALTH_LABEL, STOPPING};
-use weft_desired::policy::Labels;
 use weft_kubernetes::Pod;
+use weft_rules::policy::Labels;
 
 /// An object's namespace and name. The namespace is empty for cluster-wide objects.
 pub(crate) type Name = (String, String);

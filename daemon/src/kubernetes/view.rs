@@ -9,9 +9,9 @@ use std::time::{Instant, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_desired::policy::{Labels, Namespaces, Policy, PolicyId};
 use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod, Update};
 use weft_peer::{ClusterPolicy, ClusterView, RunningPods};
+use weft_rules::policy::{Labels, Namespaces, Policy, PolicyId};
 
 use super::pod::{self, Name, PodRef};
 

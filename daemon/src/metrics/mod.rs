@@ -25,8 +25,8 @@ use weft_api::roster::{HostRole, Roster};
 use weft_api::service::ServiceStatus;
 use weft_api::trust::Trust;
 use weft_dataplane::{Counters, PerWorker, Traffic};
-use weft_desired::Tracker;
 use weft_peer::DatapathChanges;
+use weft_rules::Tracker;
 use weft_wire::PeerName;
 
 pub(crate) use self::denials::{Denials, Totals};

@@ -22,11 +22,12 @@ use weft_linux::resolver_address::untracked::Untracked;
 use weft_linux::resolver_address::{add_dns_address, is_in_place};
 use weft_linux::switch::bridge::BridgeError;
 use weft_linux::{Netlink, NetlinkError};
+use weft_queries::plugin;
 use weft_wire::{MacAddr, NetworkKey};
 
+use super::StartError;
 use super::service::{ArrivalNetwork, Mode, Service};
 use super::sockets::SocketPair;
-use super::{StartError, plugin};
 
 /// The clients that must be able to reach the resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

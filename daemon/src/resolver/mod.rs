@@ -8,18 +8,16 @@
 //!
 //! `listeners` decides where to listen, `sockets` opens the sockets, `service` serves queries, `upstream` queries the upstream servers,
 //! `quota` enforces the limits, and `address_networks` picks the addresses that a client can reach.
-//! Docker's plugin asks through `plugin`.
+//! Docker's plugin asks through [`weft_queries::plugin`].
 
 pub(crate) mod address;
 mod address_networks;
 mod listeners;
 mod outcome;
-pub(crate) mod plugin;
 mod quota;
 mod service;
 mod sockets;
-pub(crate) mod tcp;
-pub(crate) mod upstream;
+mod upstream;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -256,9 +254,6 @@ fn remedy(error: &io::Error, address: SocketAddr) -> String {
 fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }
-
-/// The receive buffer of a socket for queries. The kernel doubles it, and it then holds some 2,500 short datagrams.
-pub(crate) const QUERY_BUFFER_SIZE: usize = 1 << 20;
 
 /// The longest wait for the resolver to listen on a new bridge, or to stop.
 const LISTEN_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,11 +1,10 @@
 //! Serves the DNS sockets: every query is answered or forwarded, and no client can starve the others.
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use rand_chacha::ChaCha20Rng;
@@ -20,16 +19,17 @@ use weft_dns::{
     Clients, Domain, NameTable, Outside, QueryAction, Transport, Verdict, View, answer, docker, servfail_reply,
 };
 use weft_linux::sockets::udp::set_receive_buffer;
+use weft_queries::exchange::ReplyRank;
+use weft_queries::tcp::{read_message, write_message};
+use weft_queries::{QUERY_BUFFER_SIZE, plugin};
 use weft_wire::NetworkKey;
 
 use super::address_networks::AddressNetworks;
 use super::outcome::{Counters, Outcome};
 use super::quota::{Quota, Slot};
 use super::sockets::SocketPair;
-use super::tcp::{read_message, write_message};
 use super::upstream::Upstream;
-use super::upstream::exchange::ReplyRank;
-use super::{DnsConfig, QUERY_BUFFER_SIZE, StartError, plugin};
+use super::{DnsConfig, StartError};
 use crate::handover::Sockets;
 
 /// The resolver's state, which all of its tasks share.

@@ -11,11 +11,11 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_dns::Name;
+use weft_queries::tcp::{MAX_MESSAGE, read_message, write_message};
 use weft_wire::PeerName;
 
 use super::service::{MAX_CONNECTIONS_PER_CLIENT, MAX_DATAGRAM, MAX_QUERIES_PER_CLIENT};
 use super::sockets::SocketPair;
-use super::tcp::{MAX_MESSAGE, read_message, write_message};
 use super::*;
 
 #[tokio::test]

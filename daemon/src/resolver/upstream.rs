@@ -6,7 +6,6 @@
 //!
 //! Invariant: none of our own addresses is among them, so queries cannot loop.
 
-pub(crate) mod exchange;
 mod flights;
 mod silence;
 
@@ -22,8 +21,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_dns::{Transport, truncate_for_udp};
 use weft_linux::net::resolv_conf;
+use weft_queries::exchange::{ReplyRank, exchange};
 
-use self::exchange::{ReplyRank, exchange};
 use self::flights::PendingReplies;
 use self::silence::SilentServers;
 
@@ -257,7 +256,7 @@ fn is_own(server: SocketAddr, own: SocketAddr) -> bool {
 
 /// Returns whether an address is local: the kernel then uses it as the source for packets sent to it.
 fn is_local_address(addr: IpAddr) -> bool {
-    let any = exchange::any(addr);
+    let any = weft_queries::exchange::any(addr);
     let source = UdpSocket::bind((any, 0)).and_then(|socket| {
         socket.connect((addr, 1))?;
         socket.local_addr()

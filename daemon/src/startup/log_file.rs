@@ -5,8 +5,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use weft_process::log;
 
-use crate::log;
 use crate::state::make_directory;
 
 const LOG_FILE: &str = "weft.log";

@@ -9,13 +9,13 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::Policy;
-use weft_desired::service::Service;
 use weft_dns::{Domain, Name};
 use weft_ipam::{BootstrapMode, LeaseTimes, Pools, PoolsConfig, SafetyRules, SavedPool};
 use weft_peer::Object;
 use weft_router::Target;
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::Policy;
+use weft_rules::service::Service;
 use weft_wire::hex::unhex;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 

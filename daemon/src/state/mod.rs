@@ -97,21 +97,21 @@ mod tests {
 
     /// Returns a state as the first release wrote it.
     pub(super) fn released() -> State {
-        serde_json::from_str(include_str!("../../tests/released/0.1.0/state.json")).unwrap()
+        serde_json::from_str(include_str!("../../../tests/released/0.1.0/state.json")).unwrap()
     }
 
     #[test]
     fn a_state_of_release_0_2_0_is_read_whole_and_written_the_same() {
-        let recorded = include_str!("../../tests/released/0.2.0/state.json");
+        let recorded = include_str!("../../../tests/released/0.2.0/state.json");
         assert_read_whole(recorded, "9a:b2:9d:30:02:68");
     }
 
     /// The release after 0.2.0 calls itself 0.2.0 too.
     #[test]
     fn states_of_the_second_release_0_2_0_are_read_whole_and_written_the_same() {
-        let recorded = include_str!("../../tests/released/0.2.0-b/state.json");
+        let recorded = include_str!("../../../tests/released/0.2.0-b/state.json");
         assert_read_whole(recorded, "52:2b:3e:8c:93:6f");
-        let recorded = include_str!("../../tests/released/0.2.0-b/state-certificates.json");
+        let recorded = include_str!("../../../tests/released/0.2.0-b/state-certificates.json");
         let state = assert_read_whole(recorded, "d2:eb:93:32:62:57");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);
@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn states_of_release_0_3_0_are_read_whole_and_written_the_same() {
-        assert_read_whole(include_str!("../../tests/released/0.3.0/state.json"), "6e:1f:c7:88:a1:f4");
-        let recorded = include_str!("../../tests/released/0.3.0/state-certificates.json");
+        assert_read_whole(include_str!("../../../tests/released/0.3.0/state.json"), "6e:1f:c7:88:a1:f4");
+        let recorded = include_str!("../../../tests/released/0.3.0/state-certificates.json");
         let state = assert_read_whole(recorded, "96:fa:6a:87:3b:37");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);
@@ -129,8 +129,8 @@ mod tests {
 
     #[test]
     fn states_of_release_0_4_0_are_read_whole_and_written_the_same() {
-        assert_read_whole(include_str!("../../tests/released/0.4.0/state.json"), "f6:12:5a:59:8a:af");
-        let recorded = include_str!("../../tests/released/0.4.0/state-certificates.json");
+        assert_read_whole(include_str!("../../../tests/released/0.4.0/state.json"), "f6:12:5a:59:8a:af");
+        let recorded = include_str!("../../../tests/released/0.4.0/state-certificates.json");
         let state = assert_read_whole(recorded, "32:52:6a:f4:ab:74");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);
@@ -139,8 +139,8 @@ mod tests {
 
     #[test]
     fn states_of_release_0_5_0_are_read_whole_and_written_the_same() {
-        assert_read_whole(include_str!("../../tests/released/0.5.0/state.json"), "b2:e1:b6:6a:36:a4");
-        let recorded = include_str!("../../tests/released/0.5.0/state-certificates.json");
+        assert_read_whole(include_str!("../../../tests/released/0.5.0/state.json"), "b2:e1:b6:6a:36:a4");
+        let recorded = include_str!("../../../tests/released/0.5.0/state-certificates.json");
         let state = assert_read_whole(recorded, "8e:1d:a3:78:09:40");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);

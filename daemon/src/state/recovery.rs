@@ -169,7 +169,7 @@ impl<'a> Recovery<'a> {
             let network = self.state.networks.entry(binding.network.clone()).or_default();
             network.links = links;
             // An endpoint's network has a Docker network as its user, which the plugin registers again.
-            if !binding.container.starts_with(weft_engines::docker_client::ENDPOINT_PREFIX) {
+            if !binding.container.starts_with(weft_attach::docker_client::ENDPOINT_PREFIX) {
                 let user = super::UserState { multicast: true };
                 network.users.entry(binding.container.clone()).or_insert(user);
             }

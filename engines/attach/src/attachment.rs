@@ -24,28 +24,30 @@ pub(crate) type Route = (Cidr, IpAddr);
 
 /// The settings of a new container interface that are applied locally and not sent to the router.
 #[derive(Debug)]
-pub(crate) struct InterfaceRequest<'a> {
-    pub(crate) container: &'a ContainerId,
+pub struct InterfaceRequest<'a> {
+    /// The container that gets the interface.
+    pub container: &'a ContainerId,
     /// The addresses that the container holds already.
-    pub(crate) held: Vec<Cidr>,
-    pub(crate) ns: &'a NetNs,
+    pub held: Vec<Cidr>,
+    /// The container's network namespace.
+    pub ns: &'a NetNs,
     /// The interface's name in the container.
-    pub(crate) ifname: String,
+    pub ifname: String,
     /// The MAC address if the interface has to be created; `None` chooses a random one.
-    pub(crate) mac: Option<MacAddr>,
+    pub mac: Option<MacAddr>,
     /// True if the container gets a multicast route through the interface.
-    pub(crate) multicast_route: bool,
+    pub multicast_route: bool,
     /// True if the container gets a route to the resolver.
-    pub(crate) dns: bool,
+    pub dns: bool,
     /// The rate limit in bits per second; `None` takes it from the container's label `weft.bandwidth`.
-    pub(crate) bandwidth: Option<u64>,
+    pub bandwidth: Option<u64>,
     /// True if the bridge may send the container's frames back to the container (hairpin mode).
-    pub(crate) hairpin: bool,
+    pub hairpin: bool,
 }
 
 /// An attachment that the router has recorded. It ends with [`confirm`](Self::confirm) or [`undo`](Self::undo).
 #[derive(Debug)]
-pub(crate) struct Attachment<'a> {
+pub struct Attachment<'a> {
     client: &'a Client,
     wanted: InterfaceRequest<'a>,
     request: Attach,
@@ -54,7 +56,7 @@ pub(crate) struct Attachment<'a> {
     /// The container's links before the attach.
     views: Vec<InterfaceView>,
     /// The router's answer, and further notes for the user.
-    pub(crate) attached: Attached,
+    pub attached: Attached,
     /// True if the interface may have been changed, so that a rollback has to restore it.
     is_touched: bool,
 }
@@ -62,7 +64,7 @@ pub(crate) struct Attachment<'a> {
 impl<'a> Attachment<'a> {
     /// Asks the router to record the interface and assign its addresses. The interface must not exist until its
     /// policies are in force.
-    pub(crate) async fn begin(
+    pub async fn begin(
         client: &'a Client,
         mut wanted: InterfaceRequest<'a>,
         mut request: Attach,
@@ -84,7 +86,7 @@ impl<'a> Attachment<'a> {
     }
 
     /// Creates the interface with its addresses and extra routes, completely or not at all.
-    pub(crate) async fn create_interface(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
+    pub async fn create_interface(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
         self.refuse_same_subnet()?;
         let result = weft_linux::container::attach::attach(self.wanted.ns, &self.interface_spec(routes)).await;
         // A foreign interface has none of our configuration and must be left alone.
@@ -99,7 +101,7 @@ impl<'a> Attachment<'a> {
 
     /// Confirms to the router that the interface exists. A router that restarted after [`begin`](Self::begin) has
     /// dropped the interface from the record, and records it again.
-    pub(crate) async fn confirm(&self, at_restart: Option<restart::Attachment>) -> Result<(), AttachError> {
+    pub async fn confirm(&self, at_restart: Option<restart::Attachment>) -> Result<(), AttachError> {
         let mut request = self.request.clone().made(&self.attached.addresses);
         request.interface = Some(self.interface.clone());
         request.timeout_ms = Some(RECLAIM_TIMEOUT_MS);
@@ -112,7 +114,7 @@ impl<'a> Attachment<'a> {
     }
 
     /// Removes what this attachment added to the interface and to the router's record, and nothing else.
-    pub(crate) async fn undo(&self) {
+    pub async fn undo(&self) {
         let InterfaceRequest { container, held, ns, ifname, .. } = &self.wanted;
         if self.is_touched {
             let mut added = self.attached.addresses.clone();
@@ -185,7 +187,7 @@ fn random_mac() -> Result<MacAddr, getrandom::Error> {
 }
 
 /// Returns the IP addresses of an interface.
-pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
+pub fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
     view.addresses.iter().copied()
 }
 

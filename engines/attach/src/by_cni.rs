@@ -8,7 +8,7 @@ use weft_api::{Cidr, Client};
 use weft_linux::container::attach::inspect;
 
 use super::{AttachError, Attached, addresses_of, relabel};
-use crate::attach::find::FindError;
+use crate::find::FindError;
 use crate::{Container, Target};
 
 /// The length of the shortest id prefix that is accepted as naming a container.

@@ -6,13 +6,13 @@ use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Client, ContainerId};
 
 /// Registers a name for one address of a container.
-pub(crate) async fn add_name(client: &Client, id: &ContainerId, name: &str, addr: IpAddr) -> Result<(), CallError> {
+pub async fn add_name(client: &Client, id: &ContainerId, name: &str, addr: IpAddr) -> Result<(), CallError> {
     let record = AddName { name: name.to_owned(), container: id.clone(), addr };
     client.add_name(&record).await
 }
 
 /// Removes a container's names, or only those with this name or address; returns how many.
-pub(crate) async fn remove_names(
+pub async fn remove_names(
     client: &Client,
     id: &ContainerId,
     name: Option<&str>,
@@ -32,6 +32,6 @@ pub(crate) fn ignore_not_found(result: Result<(), CallError>) -> Result<(), Call
 }
 
 /// Returns the router's hint in parentheses, to follow an error's text; empty if there is none.
-pub(crate) fn hint(error: &CallError) -> String {
+pub fn hint(error: &CallError) -> String {
     error.hint().map(|hint| format!(" ({hint})")).unwrap_or_default()
 }

@@ -8,10 +8,9 @@ use weft_api::endpoint::Detach;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client, ContainerId};
 
-use crate::attach::find::FindError;
-use crate::attach::obtain::or_default;
-use crate::attach::{IFNAME, is_ifname};
-use crate::{AddressSpec, Container, Target};
+use crate::find::FindError;
+use crate::obtain::or_default;
+use crate::{AddressSpec, Container, IFNAME, Target, is_ifname};
 
 /// Removes the given addresses from a container, or by default those in the default subnet. Returns the addresses
 /// removed, which may be none.
@@ -103,8 +102,8 @@ pub(crate) fn selected(specs: &[AddressSpec], held: &[Cidr], network: &Network) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attach::{AttachOptions, attach};
     use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host, on_interface};
+    use crate::{AttachOptions, attach};
 
     fn specs(texts: &[&str]) -> Vec<AddressSpec> {
         texts.iter().map(|text| text.parse().unwrap()).collect()

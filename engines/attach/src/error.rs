@@ -9,8 +9,8 @@ use weft_api::{CallError, Cidr};
 use weft_linux::container::attach::AttachError as InterfaceError;
 
 use crate::Target;
-use crate::attach::find::FindError;
-use crate::attach::target::NETNS_DIR;
+use crate::find::FindError;
+use crate::target::NETNS_DIR;
 
 /// An error from attaching a container.
 #[derive(Debug, Error)]

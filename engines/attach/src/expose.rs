@@ -8,10 +8,9 @@ use weft_api::endpoint::Detach;
 use weft_api::types::Expose;
 use weft_api::{Called, Cidr, Client, ContainerId};
 
-use crate::AddressSpec;
-use crate::attach::detach::selected;
-use crate::attach::{AttachError, obtain};
 use crate::calls::{add_name, ignore_not_found};
+use crate::detach::selected;
+use crate::{AddressSpec, AttachError, obtain};
 
 /// The source addresses that the host masquerades in traffic between the network and the outside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -129,7 +129,7 @@ fn by_path(path: &Path) -> Result<Container, FindError> {
 }
 
 /// Finds a Docker container by its name or id.
-pub(crate) async fn by_docker(docker: &Docker, name: &str) -> Result<Container, FindError> {
+pub async fn by_docker(docker: &Docker, name: &str) -> Result<Container, FindError> {
     let found = docker.inspect(name).await?;
     let ns = match found.pid {
         Some(pid) => Some(NetNs::of_pid(pid).map_err(|source| FindError::Open { target: name.to_owned(), source })?),

@@ -30,7 +30,7 @@ pub fn ifname(network: &NetworkKey) -> String {
 }
 
 /// Returns whether `name` has the form that [`ifname`] produces. The numbered interfaces of Docker's plugin do not.
-pub(crate) fn is_ifname(name: &str) -> bool {
+pub fn is_ifname(name: &str) -> bool {
     name.strip_prefix(IFNAME).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 

@@ -1,4 +1,7 @@
-//! Attaching a container: addresses from the router, an interface on the bridge, names.
+//! Attaches a container from outside the router: addresses from its API, an interface on the bridge, and names.
+//!
+//! The router keeps each container's [record](weft_api::endpoint) and owns the bridge; the process that attaches it
+//! creates the interface, in its own namespaces. So anything with a network namespace can be attached.
 //!
 //! ```text
 //!   find the container ──▶ Attach ──▶ create the interface ──▶ Attach again, to confirm
@@ -7,12 +10,18 @@
 //! Ctrl-C while addresses are waited for, which may be long, counts as a failure.
 //!
 //! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a [`Container`]. [`detach`],
-//! [`expose`], [`names`] and [`list`] are one command each.
+//! [`expose`], [`names`] and [`list`] are one command each. [`docker_client`] is here, below all engines, because any
+//! container may be named as Docker names it.
+//!
+//! Invariant: a command that fails releases everything it acquired.
+#![forbid(unsafe_code)]
 
 mod attachment;
 mod bandwidth;
 mod by_cni;
+pub mod calls;
 pub mod detach;
+pub mod docker_client;
 mod error;
 pub mod expose;
 pub mod find;
@@ -20,9 +29,12 @@ pub mod health_override;
 mod ifname;
 pub mod list;
 pub mod names;
-pub(crate) mod obtain;
+pub mod obtain;
 mod relabel;
 pub mod target;
+#[cfg(any(test, feature = "testing"))]
+#[allow(missing_docs, clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "only tests use it")]
+pub mod testing;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -38,13 +50,15 @@ use weft_linux::container::ports::AliasedPorts;
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
-use crate::{AddressSpec, Container, Target};
-
-pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of};
+pub use attachment::{Attachment, InterfaceRequest, addresses_of};
 pub use bandwidth::parse_bandwidth;
+pub use docker_client::DockerNames;
 pub use error::AttachError;
-pub(crate) use ifname::is_ifname;
+pub use find::Container;
+pub use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
+pub use target::{ParseTargetError, Target};
+pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 
 /// The longest wait for another process that is attaching the same container.
 const ATTACH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -149,7 +163,7 @@ pub async fn ensure_ranges(client: &Client, addresses: &[AddressSpec]) -> Result
 }
 
 /// Returns whether a container has an interface from Docker's plugin, which are numbered: `ethwe0`.
-pub(crate) async fn has_plugin_interface(ns: &NetNs) -> bool {
+pub async fn has_plugin_interface(ns: &NetNs) -> bool {
     let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
     views.is_ok_and(|views| views.iter().any(|view| !is_ifname(&view.name)))
 }
@@ -553,7 +567,7 @@ mod tests {
             assert_eq!(names, ["ethwe", "ethwe-blue"]);
             assert_eq!(router.state().users.len(), 1);
 
-            let taken = crate::attach::detach::detach(&router.client, target, &apart).await;
+            let taken = crate::detach::detach(&router.client, target, &apart).await;
             assert_eq!(taken.unwrap(), [cidr("10.50.0.7/16")]);
             assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
             assert_eq!(on_interface(ns).await.unwrap().len(), 1);

@@ -11,9 +11,8 @@ use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
-use crate::attach::{IFNAME, addresses_of, by_cni};
 use crate::docker_client::{Docker, DockerError};
-use crate::{Container, ParseTargetError, Target};
+use crate::{Container, IFNAME, ParseTargetError, Target, addresses_of, by_cni};
 
 /// A container's or the host's interface on the network, as `weft ps` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -167,8 +166,8 @@ async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<ListedInt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::attach::{AttachOptions, attach};
     use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host};
+    use crate::{AttachOptions, attach};
 
     #[test]
     #[ignore = "needs root"]

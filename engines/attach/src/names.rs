@@ -28,14 +28,14 @@ pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
 
 /// Returns the name that a reverse lookup of a Docker container should give first: the host name, as Kerberos, Hadoop
 /// and the grants of databases expect, or else the container's name. It must be registered before the other names.
-pub(crate) fn primary_name(docker: &DockerNames, domain: &str) -> Option<String> {
+pub fn primary_name(docker: &DockerNames, domain: &str) -> Option<String> {
     let own = DockerNames { name: docker.name.clone(), hostname: docker.hostname.clone(), ..DockerNames::default() };
     names_without_project(&own, domain).pop()
 }
 
 /// Returns the names of a container that another Compose project may have too: its service, and the bare names that do
 /// not begin with its project.
-pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
+pub fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
     let Some(project) = project_of(&docker.labels) else {
         return BTreeSet::new();
     };

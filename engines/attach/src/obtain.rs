@@ -15,11 +15,7 @@ const ATTACH_TIMEOUT_MARGIN: Duration = Duration::from_secs(20);
 
 /// Builds the attach request for these addresses on the `default` network. Empty `specs` ask for one address of each
 /// default subnet.
-pub(crate) fn request(
-    specs: &[AddressSpec],
-    default: &Network,
-    limit: Option<Duration>,
-) -> Result<Attach, AttachError> {
+pub fn request(specs: &[AddressSpec], default: &Network, limit: Option<Duration>) -> Result<Attach, AttachError> {
     let specs = or_default(specs);
     if default.pool.is_none() && specs.contains(&AddressSpec::DefaultSubnet) {
         return Err(AttachError::NoAllocation);
@@ -31,12 +27,7 @@ pub(crate) fn request(
 }
 
 /// Sends an attach request for a container that `held` these addresses before. After an error it holds no others.
-pub(crate) async fn send(
-    client: &Client,
-    id: &ContainerId,
-    request: &Attach,
-    held: &[Cidr],
-) -> Result<Attached, AttachError> {
+pub async fn send(client: &Client, id: &ContainerId, request: &Attach, held: &[Cidr]) -> Result<Attached, AttachError> {
     let limit = request.timeout_ms.map_or(Duration::MAX, Duration::from_millis);
     let error = tokio::select! {
         answer = timeout(limit.saturating_add(ATTACH_TIMEOUT_MARGIN), client.attach(id, request)) => match answer {
@@ -52,7 +43,7 @@ pub(crate) async fn send(
 }
 
 /// Rolls back the last attach request for a container that `held` these addresses before.
-pub(crate) async fn undo(client: &Client, id: &ContainerId, held: &[Cidr]) {
+pub async fn undo(client: &Client, id: &ContainerId, held: &[Cidr]) {
     let keep = held.iter().map(|cidr| cidr.addr()).collect();
     // If the router misses this call, it frees the addresses when the container stops.
     let _ = client.detach(id, &Detach::Undo { keep }).await;

@@ -8,6 +8,7 @@ use weft_api::cni::CniSettings;
 use weft_api::endpoint::{Attach, Attached, Names};
 use weft_api::types::Network;
 use weft_api::{Cidr, Client};
+use weft_attach::{AttachError, Attachment, InterfaceRequest, addresses_of, obtain};
 use weft_linux::container::attach::tuning::{RouteOptions, Tuning, tune};
 use weft_linux::container::attach::{Attached as Interface, inspect};
 use weft_linux::net::netns::NetNs;
@@ -19,7 +20,6 @@ use super::config::{Config, Route};
 use super::failure::Failure;
 use super::identity::Identity;
 use super::{CNI_ADDRESS_TIMEOUT, addresses, del, engine, host, warn};
-use crate::attach::{AttachError, Attachment, InterfaceRequest, addresses_of, obtain};
 
 /// The smallest MTU of IPv4 (RFC 791). Below it the kernel removes a link's IPv4 addresses.
 const MIN_MTU_IPV4: u32 = 68;

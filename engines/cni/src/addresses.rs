@@ -6,12 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::types::Network;
 use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_attach::{AddressSpec, ensure_ranges};
 
 use super::call::Call;
 use super::config::{Config, Range};
 use super::failure::Failure;
-use crate::AddressSpec;
-use crate::attach::ensure_ranges;
 
 /// Returns the addresses to ask the router for. An address from a partial range is already claimed when this returns.
 pub(super) async fn choose(
@@ -118,10 +117,10 @@ fn to_bits(addr: IpAddr) -> u128 {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_attach::testing::{cidr, default_network};
 
     use super::*;
-    use crate::cni::config::tests::config;
-    use crate::testing::{cidr, default_network};
+    use crate::config::tests::config;
 
     #[test]
     fn fixed_addresses_are_read_from_cni_args_runtime_config_and_args() {

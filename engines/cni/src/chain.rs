@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cni::setup::install_on_node;
+    use crate::setup::install_on_node;
 
     #[tokio::test]
     async fn version_1_1_is_offered_only_while_every_plugin_speaks_it() {

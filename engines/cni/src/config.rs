@@ -44,7 +44,7 @@ pub(super) struct Config {
     pub(super) mtu: Option<u32>,
     pub(super) dns: Dns,
     /// The labels that every container on the network gets, including the label of their namespace.
-    pub(super) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     /// The sets of address ranges. A container gets one address from each set or, without any, from each default
     /// subnet.
     pub(super) ranges: Vec<Vec<Range>>,
@@ -336,7 +336,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Parses a minimal configuration with these additional keys.
-    pub(in crate::cni) fn config(mut more: Value) -> Result<Config, Failure> {
+    pub(crate) fn config(mut more: Value) -> Result<Config, Failure> {
         let all = json!({ "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni" });
         more.as_object_mut().unwrap().extend(all.as_object().unwrap().clone());
         Config::parse(more)

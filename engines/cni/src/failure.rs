@@ -6,8 +6,8 @@ use std::io;
 use serde_json::json;
 use thiserror::Error;
 use weft_api::CallError;
+use weft_attach::AttachError;
 
-use crate::attach::AttachError;
 use crate::rootless;
 
 /// An error of the CNI plugin, with its code from the specification.

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use weft_api::{Cidr, Client};
+use weft_attach::AddressSpec;
+use weft_attach::expose::{Masquerade, expose};
 use weft_linux::firewall::forward::ip_forwarding;
 
 use super::config::Config;
 use super::failure::Failure;
 use super::warn;
-use crate::AddressSpec;
-use crate::attach::expose::{Masquerade, expose};
 
 /// Gives the host an address in the subnet of each given address, and returns the host's addresses once the firewall
 /// rules are in place.

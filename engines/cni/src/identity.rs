@@ -103,7 +103,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cni::config::tests::config;
+    use crate::config::tests::config;
 
     fn identity(more: Value, args: &str, labels: Value) -> (Vec<String>, Value) {
         let metadata = serde_json::from_value(json!({ "labels": labels })).ok();

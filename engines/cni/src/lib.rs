@@ -6,10 +6,11 @@
 //!
 //! `call` and `config` parse the input, and `add_result` builds the output. `add` creates an interface with what `identity`,
 //! `addresses` and `host` provide, and `del` removes it. `netavark` does the same for podman's protocol, and `portmap`
-//! adapts that plugin. The program is `weft` itself, named [`NAME`].
+//! adapts that plugin. [`setup`] and [`podman`] write the engines' files. The program is `weft` itself, named [`NAME`].
 //!
 //! Invariants: a failed `ADD` leaves nothing behind; `DEL` always succeeds; neither touches another interface or route
 //! of the container.
+#![forbid(unsafe_code)]
 
 mod add;
 mod add_result;
@@ -24,7 +25,9 @@ mod host;
 mod identity;
 pub mod loopback;
 pub mod netavark;
+pub mod podman;
 pub mod portmap;
+pub mod rootless;
 pub mod setup;
 
 use std::io::{Read, Write};

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::ensure;
 use weft_linux::system::files::{self, remove_if_present};
 
-use crate::cni;
+use crate as cni;
 
 /// The name of weft's network driver in podman.
 pub const DRIVER: &str = "weft";

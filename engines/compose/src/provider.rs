@@ -13,11 +13,9 @@ use tokio::time::{Instant, sleep};
 use weft_api::compose::{ComposeService, Hosts, State};
 use weft_api::report::Reach;
 use weft_api::{CallError, Client};
-use weft_daemon::docker::compose::ComposeFolder;
-
-use crate::caller::{Caller, CommandResult};
-use crate::output::joined;
-use crate::with_causes;
+use weft_docker::compose_folder::ComposeFolder;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{joined, with_causes};
 
 /// The time in which the effect of a command on another host becomes known here. A provider without conditions is a
 /// pause of this length.
@@ -94,7 +92,8 @@ struct Obstacle {
     patience: Option<Duration>,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &ComposeArgs) -> CommandResult {
+/// Answers one call of Compose.
+pub async fn run(caller: &mut Caller, args: &ComposeArgs) -> CommandResult {
     let Call::Up(conditions) = &args.call else {
         return Ok(());
     };
@@ -118,7 +117,7 @@ pub(super) async fn run(caller: &mut Caller, args: &ComposeArgs) -> CommandResul
 }
 
 /// Returns the client for questions about projects. Users of Docker who are not root ask by way of the plugin.
-pub(super) async fn router(client: &Client) -> Client {
+pub async fn router(client: &Client) -> Client {
     match client.network().await {
         Err(CallError::Permission { .. }) => {
             Client::new(ComposeFolder::beside(client.socket()).socket()).escaping(true)

@@ -23,9 +23,10 @@ use serde_json::json;
 use tokio::time::sleep;
 use tracing::warn;
 use weft_api::{Called, Client, routes};
-use weft_engines::docker::proxy::place::copy_access;
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
 use weft_linux::system::files;
+
+use crate::proxy::place::copy_access;
 
 /// The variable with the host's name.
 pub const HOST_VARIABLE: &str = "WEFT_COMPOSE_HOST";

@@ -13,9 +13,9 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::{Value, json};
 use tar::{Builder, EntryType, Header};
+use weft_attach::docker_client::Docker;
 
-use crate::docker_client::Docker;
-use crate::io_error_context;
+use crate::files::io_error_context;
 
 /// The plugin's default name.
 pub const NAME: &str = "weft2";

@@ -7,8 +7,6 @@
 //! The newest plugin owns the socket: it takes over the path atomically, and the previous one exits when it notices. So
 //! there is never a moment without a plugin, and deleting the socket stops it.
 
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, symlink};
 use std::os::unix::net::UnixStream;
@@ -16,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::Context;
 use axum::body::Bytes;
@@ -28,22 +27,21 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_engines::docker::driver::{self, Plugin, PluginResponse, Role, Tenure};
-use weft_engines::docker::proxy::own_socket;
-use weft_engines::docker::{absent_plugin, watch};
 use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::process::raise_file_limit;
 use weft_linux::system::{executor, files, priority};
+use weft_process::program::companion;
+use weft_process::supervisor::{FirstStart, Restart, Supervisor};
+use weft_process::{log, scope};
 use weft_settings::parse::log_level_name;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 use weft_settings::{Settings, weave};
 
 use super::names::{Ending, Forwarder};
 use super::plugin_server::{self, Caller};
-use crate::log;
-use crate::process::program::companion;
-use crate::process::scope;
-use crate::process::supervisor::{FirstStart, Restart, Supervisor};
+use crate::driver::{self, Plugin, PluginResponse, Role, Tenure};
+use crate::proxy::own_socket;
+use crate::{absent_plugin, watch};
 
 /// The configuration of a plugin process.
 #[derive(Debug, Clone)]
@@ -127,7 +125,7 @@ async fn serve_docker(
     let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(super::compose::serve(router.clone()));
+        tokio::spawn(super::compose_folder::serve(router.clone()));
         tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, local_names));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;
@@ -269,13 +267,13 @@ pub fn drivers(uses_weave_names: bool) -> &'static [&'static str] {
 }
 
 /// Returns whether Docker is, or was, installed on this host.
-pub(crate) fn is_docker_installed() -> bool {
+pub fn is_docker_installed() -> bool {
     let signs = ["/run/docker", "/var/run/docker.sock", "/etc/docker", "/var/lib/docker"];
     signs.iter().any(|sign| Path::new(sign).exists())
 }
 
 /// Starts the plugin as a process that outlives us, as soon as there is Docker, and again when it ends.
-pub(crate) fn keep_running(router: PathBuf, settings: &Settings) -> FirstStart {
+pub fn keep_running(router: PathBuf, settings: &Settings) -> FirstStart {
     let plugin_socket = settings.plugin_socket.clone();
     let state_dir = settings.state_dir.clone();
     let level = settings.log_level;

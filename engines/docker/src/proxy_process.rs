@@ -1,4 +1,4 @@
-//! `weft proxy`: the process around [`weft_engines::docker::proxy`] (its socket, logging and shutdown), and the router code that
+//! `weft proxy`: the process around [`crate::proxy`] (its socket, logging and shutdown), and the router code that
 //! starts it.
 //!
 //! The proxy outlives the router, since shells that `weft env` pointed at it would otherwise lose Docker. A starting router
@@ -7,33 +7,29 @@
 //! Its TCP ports do not outlive the router. The router holds the other end of the proxy's standard input, so the ports
 //! close however it ends, and the next router starts a proxy of its own for them.
 
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_engines::docker::proxy::place::{self, LockedSocket};
-use weft_engines::docker::proxy::{
-    CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside,
-};
-use weft_engines::docker::runtime::late::has_pending_containers;
-use weft_engines::docker::setup::{DAEMON_JSON, settings};
 use weft_linux::system::executor;
+use weft_process::program::companion;
+use weft_process::supervisor::{FirstStart, Restart, Supervisor};
+use weft_process::{log, scope};
 use weft_settings::{ProxySettings, Settings};
 
-use crate::log;
-use crate::process::program::companion;
-use crate::process::scope;
-use crate::process::supervisor::{FirstStart, Restart, Supervisor};
+use crate::proxy::place::{self, LockedSocket};
+use crate::proxy::{CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside};
+use crate::runtime::late::has_pending_containers;
+use crate::setup::{DAEMON_JSON, settings};
 
 /// Serves the proxy for the router with this control socket and for the dockerd at this URL, until it is told to end.
 ///
@@ -210,7 +206,7 @@ fn is_wanted(docker: &Path) -> bool {
 
 /// Starts the proxy as a process that outlives us as soon as Docker is present, and restarts it when it exits. Also
 /// attaches containers that started while no router was running.
-pub(crate) fn keep_running(router: &Path, settings: &Settings) -> Option<FirstStart> {
+pub fn keep_running(router: &Path, settings: &Settings) -> Option<FirstStart> {
     let first_start = proxied_socket(settings).map(|docker| supervise_proxy(router, docker, &settings.proxy));
     let mut command = companion(["hook", "late"]);
     command.arg(router);

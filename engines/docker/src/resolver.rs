@@ -9,11 +9,11 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 use serde_json::Value;
 use weft_api::values::decoded;
+use weft_attach::docker_client::Docker;
 use weft_linux::net::resolv_conf::name_servers;
 
-use crate::docker::runtime::resolv_conf::EMBEDDED_RESOLVER;
-use crate::docker::setup::{DAEMON_JSON, settings};
-use crate::docker_client::Docker;
+use crate::runtime::resolv_conf::EMBEDDED_RESOLVER;
+use crate::setup::{DAEMON_JSON, settings};
 
 /// The number of bytes read from a container's `resolv.conf`, which the container can make arbitrarily long.
 const MAX_RESOLV_CONF_READ: u64 = 64 * 1024;

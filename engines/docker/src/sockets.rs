@@ -12,11 +12,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
-use weft_engines::docker::driver;
-use weft_engines::docker::proxy::place;
 use weft_settings::Settings;
 
-use crate::docker::{plugin, proxy};
+use crate::proxy::place;
+use crate::{driver, plugin, proxy_process as proxy};
 
 /// The sockets that a router's child processes open on this host.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ impl DockerSockets {
 
     /// Waits until all sockets are open, for up to half a minute. A process that cannot open its socket logs the
     /// reason.
-    pub(crate) async fn open(&self) {
+    pub async fn open(&self) {
         let all = async {
             for socket in [&self.plugin, &self.proxy].into_iter().flatten() {
                 // A proxy of another program, or with other arguments, ends first.

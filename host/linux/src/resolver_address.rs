@@ -14,7 +14,7 @@ use rtnetlink::packet_route::RouteNetlinkMessage::NewRule;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
 use weft_api::Cidr;
-use weft_desired::tables::resolver::{REDIRECTED, UNTRACKED};
+use weft_rules::tables::resolver::{REDIRECTED, UNTRACKED};
 
 use crate::firewall::nftables;
 use crate::net::addresses::destination_of;

@@ -1,8 +1,11 @@
 //! Starts this program again, as the router or as a process beside it, and keeps such processes running.
+//! [`log`] writes the log of each of them.
+#![forbid(unsafe_code)]
 
 pub mod crash;
+pub mod log;
 pub mod program;
-pub(crate) mod scope;
+pub mod scope;
 pub mod stop;
-pub(crate) mod supervisor;
+pub mod supervisor;
 pub mod termination;

@@ -71,7 +71,7 @@ pub fn relaunch_command(password: Option<&Password>) -> Command {
 
 /// Returns a command that runs this program with other arguments, as a process that may outlive the router. It inherits
 /// no secrets, and a Ctrl-C meant for the router does not stop it.
-pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
+pub fn companion<const N: usize>(words: [&str; N]) -> Command {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("weft").args(words);
     for secret in SECRETS {
@@ -91,7 +91,7 @@ pub fn start_over(password: Option<&Password>) -> anyhow::Error {
 
 /// Re-executes the router to wait until it is needed again, which ends all its threads and closes all its files; returns
 /// only on failure.
-pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
+pub fn stand_by(password: Option<&Password>) -> anyhow::Error {
     let error = relaunch_command(password).env(STANDING_BY, "true").exec();
     anyhow::Error::from(error).context("cannot stand by")
 }

@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 
 use tracing::debug;
 
-use crate::process::program::{UNIT, is_service};
+use crate::program::{UNIT, is_service};
 
 /// Gives a child the scope `weft-ROLE-PID.scope`, if the router is a service. Without D-Bus the child stays where it
 /// is, and works all the same.
-pub(crate) fn separate(child: &Child, role: &str) {
+pub fn separate(child: &Child, role: &str) {
     if !is_service() {
         return;
     }

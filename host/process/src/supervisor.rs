@@ -17,19 +17,23 @@ const DEMAND_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The rules for one child process.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Supervisor {
+pub struct Supervisor {
     /// The child's name in the log.
-    pub(crate) name: &'static str,
-    pub(crate) restart: Restart,
-    pub(crate) shortest_pause: Duration,
+    pub name: &'static str,
+    /// The exits after which the child is started again.
+    pub restart: Restart,
+    /// The shortest pause before the child is started again.
+    pub shortest_pause: Duration,
     /// The upper limit of the pause. A child that has run for longer than this resets the pause to the shortest.
-    pub(crate) longest_pause: Duration,
+    pub longest_pause: Duration,
 }
 
 /// The exits after which a child is started again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Restart {
+pub enum Restart {
+    /// Every exit.
     Always,
+    /// An exit with an error or by a signal.
     OnFailure,
 }
 
@@ -43,11 +47,11 @@ pub(crate) enum Demand {
 
 /// A supervisor's first attempt to start its child.
 #[derive(Debug)]
-pub(crate) struct FirstStart(oneshot::Receiver<()>);
+pub struct FirstStart(oneshot::Receiver<()>);
 
 impl FirstStart {
     /// Waits until the attempt has succeeded or failed, or the child has turned out not to be needed yet.
-    pub(crate) async fn wait(self) {
+    pub async fn wait(self) {
         // The supervisor sends nothing: it drops the sender.
         let _ = self.0.await;
     }
@@ -55,7 +59,7 @@ impl FirstStart {
 
 impl Supervisor {
     /// Supervises the child on a thread with this name, for as long as this process runs.
-    pub(crate) fn spawn(
+    pub fn spawn(
         self,
         thread_name: &str,
         mut is_needed: impl FnMut() -> bool + Send + 'static,

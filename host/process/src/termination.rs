@@ -35,7 +35,7 @@ impl Termination {
     }
 
     /// Leaves the signals to the event loop, which must be listening for them.
-    pub(crate) fn leave_to_event_loop(&self) {
+    pub fn leave_to_event_loop(&self) {
         self.exits_at_once.store(false, Ordering::SeqCst);
     }
 

@@ -8,10 +8,10 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 use weft_dns::Transport;
 
-use crate::resolver::tcp::{MAX_MESSAGE, read_message, write_message};
+use crate::tcp::{MAX_MESSAGE, read_message, write_message};
 
 /// Asks a server over the same transport as the client asked us.
-pub(super) async fn exchange(query: &[u8], server: SocketAddr, transport: Transport) -> io::Result<Vec<u8>> {
+pub async fn exchange(query: &[u8], server: SocketAddr, transport: Transport) -> io::Result<Vec<u8>> {
     match transport {
         Transport::Udp => by_datagram(query, UdpSocket::bind((any(server.ip()), 0)).await?, server).await,
         Transport::Tcp => by_connection(query, TcpStream::connect(server).await?).await,
@@ -20,7 +20,7 @@ pub(super) async fn exchange(query: &[u8], server: SocketAddr, transport: Transp
 
 /// Asks over a socket that is for this query alone: the system gives it a random port, which a forger of replies
 /// would have to guess, and lets through nothing but what comes from that server.
-pub(crate) async fn by_datagram(query: &[u8], socket: UdpSocket, server: SocketAddr) -> io::Result<Vec<u8>> {
+pub async fn by_datagram(query: &[u8], socket: UdpSocket, server: SocketAddr) -> io::Result<Vec<u8>> {
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
@@ -46,12 +46,12 @@ async fn next_datagram(socket: &UdpSocket) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the unspecified address of the same family.
-pub(super) fn any(addr: IpAddr) -> IpAddr {
+pub fn any(addr: IpAddr) -> IpAddr {
     if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 /// Asks over a connection that is for this query alone.
-pub(crate) async fn by_connection(query: &[u8], mut stream: TcpStream) -> io::Result<Vec<u8>> {
+pub async fn by_connection(query: &[u8], mut stream: TcpStream) -> io::Result<Vec<u8>> {
     stream.set_nodelay(true)?;
     write_message(&mut stream, query).await?;
     let reply = read_message(&mut stream).await?;
@@ -66,7 +66,7 @@ fn is_reply(bytes: &[u8], query: &[u8]) -> bool {
 
 /// The usefulness of an upstream reply, from least to most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::resolver) enum ReplyRank {
+pub enum ReplyRank {
     /// The server does not serve us, or not this name.
     Refusal,
     /// The server tried and failed (SERVFAIL).
@@ -81,7 +81,7 @@ pub(in crate::resolver) enum ReplyRank {
 
 impl ReplyRank {
     /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
-    pub(in crate::resolver) fn of(reply: &[u8]) -> Self {
+    pub fn of(reply: &[u8]) -> Self {
         let Some([_, _, flags, flags_low, _, _, answers @ .., _, _, _, _]) = reply.first_chunk::<HEADER_LEN>() else {
             return Self::Refusal;
         };

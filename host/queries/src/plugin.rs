@@ -18,14 +18,14 @@ use weft_linux::system::process::effective_user;
 use super::tcp::{read_message, write_message};
 
 /// Opens the socket of the resolver with this address.
-pub(super) fn listen(resolver: Ipv4Addr) -> io::Result<UnixListener> {
+pub fn listen(resolver: Ipv4Addr) -> io::Result<UnixListener> {
     let listener = UnixListener::bind_addr(&SocketAddr::from_abstract_name(name(resolver))?)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
 
 /// Passes a container's query to the resolver with this address, and returns the reply.
-pub(crate) async fn ask(resolver: Ipv4Addr, origin: &Origin, query: &[u8]) -> io::Result<Vec<u8>> {
+pub async fn ask(resolver: Ipv4Addr, origin: &Origin, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = UnixStream::connect(format!("\0{}", name(resolver))).await?;
     ensure_same_user(&stream)?;
     write_message(&mut stream, &serde_json::to_vec(origin)?).await?;
@@ -34,14 +34,14 @@ pub(crate) async fn ask(resolver: Ipv4Addr, origin: &Origin, query: &[u8]) -> io
 }
 
 /// Reads what [`ask`] has sent.
-pub(super) async fn read_query(stream: &mut UnixStream) -> io::Result<(Origin, Vec<u8>)> {
+pub async fn read_query(stream: &mut UnixStream) -> io::Result<(Origin, Vec<u8>)> {
     ensure_same_user(stream)?;
     let origin = serde_json::from_slice(&read_message(stream).await?)?;
     Ok((origin, read_message(stream).await?))
 }
 
 /// Returns the abstract name of the socket.
-pub(super) fn name(resolver: Ipv4Addr) -> String {
+pub fn name(resolver: Ipv4Addr) -> String {
     format!("weft-resolver-{resolver}")
 }
 

@@ -10,13 +10,14 @@ use weft_api::manifest::ApplyManifests;
 use weft_api::roster::Change;
 use weft_api::{CallError, Client};
 
+use crate::exit;
+use crate::output::{Output, with_causes};
 use crate::table::Table;
-use crate::{Output, exit, with_causes};
 
 /// The requested item does not exist.
 #[derive(Debug, Error)]
 #[error("{0}")]
-pub(crate) struct NotFoundError(pub(crate) String);
+pub struct NotFoundError(pub String);
 
 /// The command has printed the problems that it found; only the exit code is left to say so.
 #[derive(Debug, Error)]
@@ -24,32 +25,34 @@ pub(crate) struct NotFoundError(pub(crate) String);
 struct Reported;
 
 /// Turns the result of a check into the command's result. A failure sets the exit code and prints no further message.
-pub(crate) fn fail_silently_unless(is_well: bool) -> CommandResult {
+pub fn fail_silently_unless(is_well: bool) -> CommandResult {
     if is_well { Ok(()) } else { Err(Reported.into()) }
 }
 
 /// The result of a command, which prints its own output.
-pub(crate) type CommandResult = anyhow::Result<()>;
+pub type CommandResult = anyhow::Result<()>;
 
 /// Returns whether standard input and standard error are terminals, so that a user can answer a question.
-pub(crate) fn is_interactive() -> bool {
+pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Returns the failed API call among the causes of an error, if there is one.
-pub(crate) fn find_call_error(error: &anyhow::Error) -> Option<&CallError> {
+pub fn find_call_error(error: &anyhow::Error) -> Option<&CallError> {
     error.chain().find_map(|cause| cause.downcast_ref())
 }
 
 /// The router client and the output of a command.
-pub(crate) struct Caller {
-    pub(crate) client: Client,
-    pub(crate) output: Output,
+pub struct Caller {
+    /// The client of the router's API.
+    pub client: Client,
+    /// Where the command prints.
+    pub output: Output,
 }
 
 impl Caller {
     /// Prints a command's error, if it has one, and returns its exit code.
-    pub(crate) fn finish(&mut self, done: CommandResult) -> u8 {
+    pub fn finish(&mut self, done: CommandResult) -> u8 {
         let Err(error) = done else {
             return exit::OK;
         };
@@ -66,14 +69,14 @@ impl Caller {
     }
 
     /// Prints notes alongside the result.
-    pub(crate) fn print_notes(&mut self, notes: &[String]) {
+    pub fn print_notes(&mut self, notes: &[String]) {
         for note in notes {
             self.output.note(note);
         }
     }
 
     /// On a terminal, asks whether to go on, and fails unless the answer is yes.
-    pub(crate) fn confirm(&mut self) -> CommandResult {
+    pub fn confirm(&mut self) -> CommandResult {
         if !is_interactive() {
             return Ok(());
         }
@@ -85,7 +88,7 @@ impl Caller {
     }
 
     /// Prints what a change would end. Returns whether that is anything.
-    pub(crate) async fn note_consequences(&mut self, change: &Change) -> bool {
+    pub async fn note_consequences(&mut self, change: &Change) -> bool {
         // The command reports a bad request itself, and a restart must work with a router that hangs.
         let consequences = self.client.consequences(change).await.unwrap_or_default();
         self.print_notes(&consequences);
@@ -93,18 +96,18 @@ impl Caller {
     }
 
     /// Prints what a change would end. If that is anything, asks on a terminal whether to go on.
-    pub(crate) async fn announce(&mut self, change: &Change) -> CommandResult {
+    pub async fn announce(&mut self, change: &Change) -> CommandResult {
         if self.note_consequences(change).await { self.confirm() } else { Ok(()) }
     }
 
     /// Announces the removal of objects of one kind.
-    pub(crate) async fn announce_removal(&mut self, kind: &str, names: &[String]) -> CommandResult {
+    pub async fn announce_removal(&mut self, kind: &str, names: &[String]) -> CommandResult {
         self.announce(&Change::Remove { kind: kind.to_owned(), names: names.to_vec() }).await
     }
 
     /// Prints what applying these manifests would end, open or close. Unless it `is_dry_run`, asks on a terminal
     /// whether to go on if that ends anything.
-    pub(crate) async fn announce_manifests(&mut self, manifests: Vec<Value>, is_dry_run: bool) -> CommandResult {
+    pub async fn announce_manifests(&mut self, manifests: Vec<Value>, is_dry_run: bool) -> CommandResult {
         let mut request = ApplyManifests::default();
         request.manifests = manifests;
         request.dry_run = true;
@@ -120,12 +123,12 @@ impl Caller {
     }
 
     /// Prints a value: as JSON with `--json`, and otherwise as `text` formats it.
-    pub(crate) fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> CommandResult {
+    pub fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> CommandResult {
         Ok(self.output.show(value, |value, _| text(value))?)
     }
 
     /// Prints a list: as JSON with `--json`, and otherwise as a table, which has headings on a terminal.
-    pub(crate) fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> CommandResult {
+    pub fn list<T: Serialize>(&mut self, value: &T, table: &Table) -> CommandResult {
         let with_headings = self.output.is_terminal();
         self.show(value, |_| table.text(with_headings))
     }

@@ -14,19 +14,19 @@ use weft_api::types::LogLevel;
 use weft_settings::{Arity, Definition, Flags, Keyword, Syntax, Visibility, parse, table};
 
 /// Returns the clap arguments of `weft launch`, one for each setting.
-pub(crate) fn launch_arguments() -> impl Iterator<Item = Arg> {
+pub fn launch_arguments() -> impl Iterator<Item = Arg> {
     table::SECTIONS.iter().flat_map(|&(heading, definitions)| {
         definitions.iter().map(move |definition| argument(definition).help_heading(heading))
     })
 }
 
 /// Returns the clap arguments that `weft launch` passes on to the proxy.
-pub(crate) fn proxy_arguments() -> impl Iterator<Item = Arg> {
+pub fn proxy_arguments() -> impl Iterator<Item = Arg> {
     table::PROXY.iter().map(argument)
 }
 
 /// Returns the settings that were given on the command line, ignoring variables and defaults.
-pub(crate) fn from_command_line(matches: &ArgMatches) -> Flags {
+pub fn from_command_line(matches: &ArgMatches) -> Flags {
     let mut flags = Flags::new();
     for definition in table::definitions() {
         if let Ok(Some(values)) = matches.try_get_raw(definition.name)
@@ -39,12 +39,12 @@ pub(crate) fn from_command_line(matches: &ArgMatches) -> Flags {
 }
 
 /// Returns a parser for the path of a socket, which may be written as in DOCKER_HOST.
-pub(crate) fn socket() -> impl TypedValueParser<Value = PathBuf> {
+pub fn socket() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(parse::socket_path)
 }
 
 /// Returns a parser for a log level, which also lists the levels in the help.
-pub(crate) fn log_level() -> impl TypedValueParser<Value = LogLevel> {
+pub fn log_level() -> impl TypedValueParser<Value = LogLevel> {
     keywords(table::LOG_LEVELS).try_map(|text| parse::log_level(&text))
 }
 

@@ -100,12 +100,12 @@ impl Output {
     }
 
     /// Returns whether results are printed as JSON.
-    pub(crate) fn is_json(&self) -> bool {
+    pub fn is_json(&self) -> bool {
         self.json
     }
 
     /// Returns whether results go to a terminal, where no script depends on their form.
-    pub(crate) fn is_terminal(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         self.is_terminal
     }
 
@@ -138,22 +138,22 @@ impl Output {
     }
 
     /// With `--json`, prints whether a command without any other result has changed something.
-    pub(crate) fn changed(&mut self, is_changed: bool) -> Result<(), OutputError> {
+    pub fn changed(&mut self, is_changed: bool) -> Result<(), OutputError> {
         self.show(&json!({ "changed": is_changed }), |_, _| String::new())
     }
 
     /// Holds JSON results back until [`Self::release_result`].
-    pub(crate) fn hold_result(&mut self) {
+    pub fn hold_result(&mut self) {
         self.held = Some(Vec::new());
     }
 
     /// Records whether the command changes anything, as the code that makes the change knows it.
-    pub(crate) fn set_changed(&mut self, is_changed: bool) {
+    pub fn set_changed(&mut self, is_changed: bool) {
         self.is_changed = Some(is_changed);
     }
 
     /// Prints the results that were held, with the key `changed`. A list has that key in each item.
-    pub(crate) fn release_result(&mut self, is_changed: bool, has_succeeded: bool) -> Result<(), OutputError> {
+    pub fn release_result(&mut self, is_changed: bool, has_succeeded: bool) -> Result<(), OutputError> {
         let is_changed = self.is_changed.take().unwrap_or(is_changed);
         let held = self.held.take().unwrap_or_default();
         if held.is_empty() && has_succeeded && !self.has_printed {
@@ -174,7 +174,7 @@ impl Output {
     }
 
     /// With `--json`, prints an error as the result, unless there is another.
-    pub(crate) fn error_as_json(&mut self, error: &str, hint: Option<&str>) {
+    pub fn error_as_json(&mut self, error: &str, hint: Option<&str>) {
         if self.json && !self.has_printed {
             let _ = self.json(&json!({ "error": error, "hint": hint }));
         }
@@ -197,7 +197,7 @@ impl Output {
     ///
     /// # Errors
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
-    pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
+    pub fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
         let line = if self.json { serde_json::to_string(value)? } else { value.to_string() };
         self.has_printed = true;
         writeln!(self.stdout, "{}", one_line(&line))?;
@@ -211,7 +211,7 @@ impl Output {
     }
 
     /// Prints a line to standard error without the prefix `weft:`, for a text that already names weft.
-    pub(crate) fn announce(&mut self, text: &str) {
+    pub fn announce(&mut self, text: &str) {
         let _ = writeln!(self.stderr, "{}", one_line(text));
     }
 
@@ -251,34 +251,35 @@ pub fn summary(error: &clap::Error) -> String {
 }
 
 /// Formats a number with a noun in the singular or plural: `1 host`, `2 hosts`.
-pub(crate) fn count(number: usize, noun: &str) -> String {
+pub fn count(number: usize, noun: &str) -> String {
     let plural = if number == 1 { "" } else { "s" };
     format!("{number} {noun}{plural}")
 }
 
 /// Converts a duration to microseconds, saturating at `u64::MAX`.
-pub(crate) fn micros(time: std::time::Duration) -> u64 {
+pub fn micros(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Formats microseconds as milliseconds: `1.250 ms`.
-pub(crate) fn ms(micros: u64) -> String {
+pub fn ms(micros: u64) -> String {
     format!("{}.{:03} ms", micros / 1000, micros % 1000)
 }
 
 /// Formats each item on a line of its own.
-pub(crate) fn lines(items: impl IntoIterator<Item: Display>) -> String {
+pub fn lines(items: impl IntoIterator<Item: Display>) -> String {
     items.into_iter().map(|item| format!("{item}\n")).collect()
 }
 
 /// Formats the items with a separator between them.
-pub(crate) fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
+pub fn joined(items: impl IntoIterator<Item: Display>, separator: &str) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     items.join(separator)
 }
 
-#[cfg(test)]
-pub(crate) mod testing {
+/// Captures the output of commands in tests.
+#[cfg(any(test, feature = "testing"))]
+pub mod testing {
     use std::cell::RefCell;
     use std::rc::Rc;
 
@@ -286,11 +287,12 @@ pub(crate) mod testing {
 
     /// A shared buffer that captures one stream of an [`Output`].
     #[derive(Clone, Default)]
-    pub(crate) struct CapturedStream(Rc<RefCell<Vec<u8>>>);
+    pub struct CapturedStream(Rc<RefCell<Vec<u8>>>);
 
     impl CapturedStream {
-        pub(crate) fn text(&self) -> String {
-            String::from_utf8(self.0.borrow().clone()).unwrap()
+        /// Returns what has been written so far.
+        pub fn text(&self) -> String {
+            String::from_utf8_lossy(&self.0.borrow()).into_owned()
         }
     }
 
@@ -306,7 +308,7 @@ pub(crate) mod testing {
 
     impl Output {
         /// Returns an output without colours, and the buffers that capture its standard output and standard error.
-        pub(crate) fn captured(json: bool) -> (Self, CapturedStream, CapturedStream) {
+        pub fn captured(json: bool) -> (Self, CapturedStream, CapturedStream) {
             let stdout = CapturedStream::default();
             let stderr = CapturedStream::default();
             let output = Self {

@@ -6,7 +6,7 @@ use crate::output::joined;
 
 /// Rows of cells, each of which may have notes below it.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub struct Table {
     headings: &'static [&'static str],
     rows: Vec<Row>,
 }
@@ -19,12 +19,12 @@ struct Row {
 
 impl Table {
     /// Creates a table with these rows.
-    pub(crate) fn new(headings: &'static [&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> Self {
+    pub fn new(headings: &'static [&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> Self {
         Self::with_notes(headings, rows.into_iter().map(|cells| (cells, Vec::new())))
     }
 
     /// Creates a table with these rows, each followed by its notes, such as what is wrong with it.
-    pub(crate) fn with_notes(
+    pub fn with_notes(
         headings: &'static [&'static str],
         rows: impl IntoIterator<Item = (Vec<String>, Vec<String>)>,
     ) -> Self {
@@ -36,7 +36,7 @@ impl Table {
     }
 
     /// Formats the table, with each column as wide as its widest cell.
-    pub(crate) fn text(&self, with_headings: bool) -> String {
+    pub fn text(&self, with_headings: bool) -> String {
         let headings = Row { cells: self.headings.iter().map(|&text| text.to_owned()).collect(), notes: Vec::new() };
         let mut rows = Vec::new();
         if with_headings {
@@ -64,7 +64,7 @@ fn column_width(rows: &[&Row], column: usize) -> Option<usize> {
 }
 
 /// Formats a cell, with `-` for a missing or empty value, so that a script that splits the line finds every column.
-pub(crate) fn or_dash(text: Option<impl ToString>) -> String {
+pub fn or_dash(text: Option<impl ToString>) -> String {
     text.map(|text| text.to_string()).filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 

@@ -7,11 +7,11 @@
 use std::collections::HashSet;
 
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::Manifest;
-use weft_desired::policy::Labels;
-use weft_desired::service::Service;
 use weft_gossip::Kind;
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::Manifest;
+use weft_rules::policy::Labels;
+use weft_rules::service::Service;
 
 use crate::endpoints::ensure_assignable;
 use crate::io::Outcome;

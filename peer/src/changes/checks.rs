@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::{Manifest, OutsideName};
-use weft_desired::policy::Policy;
-use weft_desired::service::Service;
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::{Manifest, OutsideName};
+use weft_rules::policy::Policy;
+use weft_rules::service::Service;
 
 use crate::objects::{Edit, service};
 use crate::{Failure, Object, Peer, gateways};

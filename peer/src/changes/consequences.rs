@@ -7,12 +7,12 @@ use std::sync::Arc;
 use weft_api::Cidr;
 use weft_api::manifest::{AppliedManifests, Difference};
 use weft_api::project::CLAIM_ADDRESS;
-use weft_desired::gateway::rank;
-use weft_desired::manifest::Manifest;
-use weft_desired::policy::{Direction, End, Opening, Relabelled, namespace, openings};
-use weft_desired::service::Service;
 use weft_dns::{Name, docker};
 use weft_gossip::Kind;
+use weft_rules::gateway::rank;
+use weft_rules::manifest::Manifest;
+use weft_rules::policy::{Direction, End, Opening, Relabelled, namespace, openings};
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use super::Situation;

@@ -16,11 +16,11 @@ mod usage;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::roster::Change;
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::{Manifest, OutsideName};
-use weft_desired::policy::{Policy, label_keys};
-use weft_desired::service::Service;
 use weft_gossip::Kind;
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::{Manifest, OutsideName};
+use weft_rules::policy::{Policy, label_keys};
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 pub use self::consequences::Plan;

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::policy::NAMESPACE_LABEL;
-use weft_desired::gateway::{Gateway, rank};
-use weft_desired::manifest::{Manifest, OutsideName};
-use weft_desired::policy::{Container, Labels, Namespaces, Outside, Policy, Verdicts, compile};
-use weft_desired::service::Service;
 use weft_dns::{Domain, NameTable};
 use weft_gossip::Kind;
+use weft_rules::gateway::{Gateway, rank};
+use weft_rules::manifest::{Manifest, OutsideName};
+use weft_rules::policy::{Container, Labels, Namespaces, Outside, Policy, Verdicts, compile};
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use crate::objects::Edit;

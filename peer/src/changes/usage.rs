@@ -8,10 +8,10 @@ use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_api::survey::Survey;
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Container, Namespaces, Policy};
-use weft_desired::service::Service;
 use weft_gossip::Kind;
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::{Container, Namespaces, Policy};
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use super::Situation;

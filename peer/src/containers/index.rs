@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_api::service::NAME_LABEL;
-use weft_desired::policy::{Container, ContainerList};
+use weft_rules::policy::{Container, ContainerList};
 use weft_wire::PeerName;
 
 use super::Containers;

@@ -27,11 +27,11 @@ use weft_api::endpoint::Owner;
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
 use weft_api::project::project_of;
 use weft_api::service::NAME_LABEL;
-use weft_desired::OtherLink;
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Container, Direction, Labels, Namespaces};
 use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
+use weft_rules::OtherLink;
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::{Container, Direction, Labels, Namespaces};
 use weft_wire::PeerName;
 
 use self::compose_services::ComposeServices;

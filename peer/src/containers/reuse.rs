@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use weft_desired::policy::{Container, ContainerList, Labels, Policy, label_keys};
-use weft_desired::{Part, Subject};
 use weft_gossip::{Entry, Topic};
+use weft_rules::policy::{Container, ContainerList, Labels, Policy, label_keys};
+use weft_rules::{Part, Subject};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 

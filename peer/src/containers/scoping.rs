@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::service::NAME_LABEL;
-use weft_desired::policy::{Container, Labels, namespace};
 use weft_dns::{Record, docker};
 use weft_router::frames::macs::table::Location;
+use weft_rules::policy::{Container, Labels, namespace};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 

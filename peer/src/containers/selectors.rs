@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use weft_api::bypass::OTHER_NETWORKS_LABEL;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::service::HEALTH_LABEL;
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Labels, NegatedKeys, Policy, label_keys};
-use weft_desired::service::Service;
 use weft_gossip::{Entry, Topic, WantedLabels};
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::{Labels, NegatedKeys, Policy, label_keys};
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use crate::counted::Counted;

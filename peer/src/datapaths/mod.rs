@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use tracing::{info, warn};
-use weft_desired::Placement;
 use weft_router::Datapath;
 use weft_router::frames::macs::table::Location;
+use weft_rules::Placement;
 use weft_wire::{NetworkKey, PeerName};
 
 use self::networks::FastNetworks;

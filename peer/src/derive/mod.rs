@@ -19,11 +19,11 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
-use weft_desired::{FastDatapath, HostPort, Part, Subject};
 use weft_dns::{Clients, FixedNames, Name};
 use weft_gossip::Kind;
 use weft_router::frames::macs::bindings::BindingView;
+use weft_rules::gateway::Gateway;
+use weft_rules::{FastDatapath, HostPort, Part, Subject};
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use self::rules::Sources;

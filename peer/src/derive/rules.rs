@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_desired::policy::{Host, Interface};
-use weft_desired::service::Publishing;
-use weft_desired::{
+use weft_gossip::Kind;
+use weft_rules::policy::{Host, Interface};
+use weft_rules::service::Publishing;
+use weft_rules::{
     ByHost, ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows,
     Links, PolicyRules, ServiceRules,
 };
-use weft_gossip::Kind;
 use weft_wire::Network;
 
 use super::Derived;

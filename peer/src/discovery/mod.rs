@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use weft_api::discovery::{Container, Listing, Report};
-use weft_desired::policy::{Labels, namespace};
 use weft_router::frames::macs::bindings::BindingView;
+use weft_rules::policy::{Labels, namespace};
 use weft_wire::PeerName;
 
 use self::feed::{Cursor, Feed, Mirror, Page};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use weft_api::Cidr;
 use weft_api::cni::PortMapping;
-use weft_desired::HostPort;
+use weft_rules::HostPort;
 
 use super::Endpoints;
 

@@ -13,9 +13,9 @@ use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::project::DockerBridge;
 use weft_api::service::SetHealth;
 use weft_api::{Cidr, ContainerId, restart, types as api};
-use weft_desired::policy::Policy;
 use weft_dns::Filter;
 use weft_ipam::RequestId;
+use weft_rules::policy::Policy;
 use weft_wire::NetworkKey;
 
 use super::interface::{self, Interface};

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
 use weft_api::types::Bind;
-use weft_desired::Ports;
 use weft_router::networks::Networks;
+use weft_rules::Ports;
 use weft_wire::{MacAddr, NetworkKey};
 
 use crate::mesh::{Key, Mesh};

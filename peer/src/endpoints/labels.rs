@@ -6,7 +6,7 @@ use weft_api::policy::{
 };
 use weft_api::project::project_of;
 use weft_api::service::HEALTH_LABEL;
-use weft_desired::policy::{Labels, PolicyId, namespace};
+use weft_rules::policy::{Labels, PolicyId, namespace};
 
 use crate::Failure;
 

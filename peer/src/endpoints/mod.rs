@@ -29,9 +29,9 @@ use weft_api::ContainerId;
 use weft_api::cni::CniSettings;
 use weft_api::endpoint::{self as api, Owner};
 use weft_api::types::{Bind, ENDPOINT_PREFIX};
-use weft_desired::Ports;
-use weft_desired::policy::Labels;
 use weft_router::networks::Networks;
+use weft_rules::Ports;
+use weft_rules::policy::Labels;
 
 pub(crate) use self::attach::Attaches;
 pub(crate) use self::cni::{host_ports, ignored_keys};

@@ -7,8 +7,8 @@ use weft_api::cni::CniSettings;
 use weft_api::endpoint::{self as api, Owner};
 use weft_api::types::AddName;
 use weft_api::{ContainerId, restart};
-use weft_desired::policy::Labels;
 use weft_dns::Filter;
+use weft_rules::policy::Labels;
 use weft_wire::NetworkKey;
 
 use super::interface::Interface;

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use weft_desired::GatewayFault;
 use weft_gossip::GatewayEntry;
+use weft_rules::GatewayFault;
 
 /// The time for which a formerly active host may still answer for the gateway's address.
 const ADDRESS_LINGER_TIME: Duration = Duration::from_secs(15);

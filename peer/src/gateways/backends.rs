@@ -1,9 +1,9 @@
 //! Checks whether this host has backends for the clients of a service's floating address.
 
-use weft_desired::gateway::Gateway;
-use weft_desired::nft::Ip;
-use weft_desired::service::balance;
-use weft_desired::{ByHost, ServiceRules};
+use weft_rules::gateway::Gateway;
+use weft_rules::nft::Ip;
+use weft_rules::service::balance;
+use weft_rules::{ByHost, ServiceRules};
 
 use super::floating;
 

@@ -13,7 +13,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_desired::gateway::Rank;
+use weft_rules::gateway::Rank;
 
 /// This host's state as a candidate for a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

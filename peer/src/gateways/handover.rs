@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use weft_desired::{GatewayFault, GatewayStatus};
+use weft_rules::{GatewayFault, GatewayStatus};
 
 use super::candidacy::Candidacy;
 use super::{Gateways, LocalGateway};

@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 use tracing::info;
 use weft_api::report::Reach;
 use weft_api::{Cidr, gateway as api};
-use weft_desired::gateway::{Gateway, Rank};
-use weft_desired::nft::Ip;
-use weft_desired::policy::{ContainerList, Labels};
-use weft_desired::service::Service;
-use weft_desired::{GatewayFault, GatewayInstance, GatewayStatus, Part, Subject};
 use weft_gossip::{Entry, GatewayEntry, Topic};
+use weft_rules::gateway::{Gateway, Rank};
+use weft_rules::nft::Ip;
+use weft_rules::policy::{ContainerList, Labels};
+use weft_rules::service::Service;
+use weft_rules::{GatewayFault, GatewayInstance, GatewayStatus, Part, Subject};
 use weft_wire::PeerName;
 
 use self::address_holder::AddressHolder;

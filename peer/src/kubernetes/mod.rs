@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::report;
-use weft_desired::policy::{Namespaces, Policy};
 use weft_gossip::PeerInfo;
 use weft_router::Target;
+use weft_rules::policy::{Namespaces, Policy};
 use weft_wire::PeerName;
 
 use self::lost_pods::LostPods;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::report::Reach;
-use weft_desired::gateway::{Rank, rank};
 use weft_dns::Record;
 use weft_router::frames::macs::owners::Rights;
+use weft_rules::gateway::{Rank, rank};
 use weft_trust::Authority;
 use weft_wire::{Nickname, PeerName};
 

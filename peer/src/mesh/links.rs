@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use tracing::warn;
 use weft_api::Cidr;
-use weft_desired::InterfaceAddresses;
 use weft_gossip::{Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference::{self, is_private, subnet_of};
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router, Underlay};
+use weft_rules::InterfaceAddresses;
 use weft_wire::{Nickname, PeerName, Subnet};
 
 /// The peer information and connections that peers publish.

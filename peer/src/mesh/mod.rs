@@ -25,12 +25,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::Cidr;
-use weft_desired::InterfaceAddresses;
 use weft_dns::NameTable;
 use weft_gossip::{Entry, Gossip, Groups, HandedGossip, MAX_ENTRIES, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::routing::groups::GroupHops;
 use weft_router::{Psk, Router, Target};
+use weft_rules::InterfaceAddresses;
 use weft_trust::Member;
 use weft_wire::{MacAddr, PeerName, Subnet};
 

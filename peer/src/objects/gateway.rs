@@ -1,8 +1,8 @@
 //! Gateways as shared objects. [`crate::gateways`] decides which host is active for each.
 
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
 use weft_gossip::Kind;
+use weft_rules::gateway::Gateway;
 
 use super::Object;
 

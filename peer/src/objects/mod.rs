@@ -28,11 +28,11 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 use weft_api::{Cidr, ContainerId};
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::OutsideName;
-use weft_desired::policy::Policy;
-use weft_desired::service::Service;
 use weft_gossip::{Entry, Kind, Revision, Topic};
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::OutsideName;
+use weft_rules::policy::Policy;
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use self::publishers::Publishers;

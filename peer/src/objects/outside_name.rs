@@ -1,8 +1,8 @@
 //! Names for outside addresses as shared objects.
 
-use weft_desired::manifest::OutsideName;
 use weft_dns::{Domain, FixedName, Name};
 use weft_gossip::Kind;
+use weft_rules::manifest::OutsideName;
 
 use super::{Object, Objects};
 

@@ -1,7 +1,7 @@
 //! Network policies as shared objects.
 
-use weft_desired::policy::{Policy, PolicyId};
 use weft_gossip::Kind;
+use weft_rules::policy::{Policy, PolicyId};
 
 use super::Object;
 

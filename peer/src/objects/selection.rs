@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use weft_api::{Cidr, ContainerId, gateway, service};
-use weft_desired::policy::{ContainerList, Labels};
 use weft_gossip::Kind;
+use weft_rules::policy::{ContainerList, Labels};
 
 use super::addresses::holder;
 use crate::Failure;

@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_desired::service::Service;
 use weft_dns::{Domain, FixedName, Name};
 use weft_gossip::Kind;
+use weft_rules::service::Service;
 
 use super::Object;
 use crate::Failure;

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use serde_json::Value;
 use thiserror::Error;
 use weft_api::Cidr;
-use weft_desired::{TooLong, check_length};
 use weft_gossip::{Kind, Revision};
+use weft_rules::{TooLong, check_length};
 
 use super::Object;
 use crate::state::SharedState;

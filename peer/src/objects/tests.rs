@@ -143,16 +143,16 @@ fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
 fn gossip_of_release_0_5_0_is_read_whole_and_written_the_same() {
     for (recorded, all) in [
         (
-            include_str!("../../../../tests/released/0.5.0/gossip-certificates.txt"),
+            include_str!("../../../tests/released/0.5.0/gossip-certificates.txt"),
             "carrier compose container declared decree ephemeral fastdp gateway groups host ingress invitation labels \
              link mac name net outside-name peer policy project relay revocation ring service trust",
         ),
         (
-            include_str!("../../../../tests/released/0.5.0/gossip-password.txt"),
+            include_str!("../../../tests/released/0.5.0/gossip-password.txt"),
             "carrier container fastdp gateway groups ingress link mac name net password peer policy ring service",
         ),
         (
-            include_str!("../../../../tests/released/0.5.0/gossip-open.txt"),
+            include_str!("../../../tests/released/0.5.0/gossip-open.txt"),
             "container groups ingress link mac name peer policy ring service",
         ),
     ] {
@@ -210,7 +210,7 @@ fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
 #[test]
 fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
     let file: serde_json::Value =
-        serde_json::from_str(include_str!("../../../../tests/released/0.2.0/state.json")).unwrap();
+        serde_json::from_str(include_str!("../../../tests/released/0.2.0/state.json")).unwrap();
     let mut state = State::default();
     for (kind, section) in Kind::ALL.into_iter().zip(["policies", "gateways", "services"]) {
         *state.sections.objects_mut(kind) = serde_json::from_value(file[section].clone()).unwrap();

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_desired::{Part, Subject};
+use weft_rules::{Part, Subject};
 use weft_wire::PeerName;
 
 pub(crate) use self::disk::Disk;
@@ -264,7 +264,7 @@ impl Enforce {
 
 #[cfg(test)]
 mod tests {
-    use weft_desired::{Applied, ReconcileFault};
+    use weft_rules::{Applied, ReconcileFault};
 
     use super::*;
 

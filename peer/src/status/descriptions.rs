@@ -8,8 +8,8 @@ use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::gateway::GatewayInfo;
 use weft_api::policy::{DeniedBy, PolicyInfo};
 use weft_api::service::ServiceStatus;
-use weft_desired::policy::{Container, ContainerList, Denied, Packet, PolicyId, Verdict, compile};
-use weft_desired::service::{ServiceBackends, address_conflict_warning, balance};
+use weft_rules::policy::{Container, ContainerList, Denied, Packet, PolicyId, Verdict, compile};
+use weft_rules::service::{ServiceBackends, address_conflict_warning, balance};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 

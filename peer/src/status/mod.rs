@@ -20,13 +20,13 @@ use weft_api::compose::ComposeService;
 use weft_api::project::{DockerBridge, ProjectNetwork};
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
-use weft_desired::policy::Labels;
-use weft_desired::service::Service;
-use weft_desired::{Part, Subject, Tracker};
 use weft_dns::NameTable;
 use weft_gossip::{Kind, Revision};
 use weft_ipam::Allocator;
 use weft_router::networks::Networks as NetworkNumbers;
+use weft_rules::policy::Labels;
+use weft_rules::service::Service;
+use weft_rules::{Part, Subject, Tracker};
 use weft_wire::{Network, NetworkKey, PeerName};
 
 pub use self::directory::Directory;

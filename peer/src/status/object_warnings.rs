@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use weft_api::service::NAME_LABEL;
-use weft_desired::Subject;
-use weft_desired::gateway::{Gateway, rank};
-use weft_desired::manifest::OutsideName;
-use weft_desired::service::{Service, address_conflict_warning};
+use weft_rules::Subject;
+use weft_rules::gateway::{Gateway, rank};
+use weft_rules::manifest::OutsideName;
+use weft_rules::service::{Service, address_conflict_warning};
 use weft_wire::PeerName;
 
 use super::Status;

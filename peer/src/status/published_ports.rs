@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::policy::OUTSIDE_LABEL;
 use weft_api::service::Protocol;
-use weft_desired::policy::{Container, Outside, Packet, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
-use weft_desired::service::Service;
+use weft_rules::policy::{Container, Outside, Packet, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
+use weft_rules::service::Service;
 
 use super::Status;
 

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_desired::policy::{Container, ContainerList};
-use weft_desired::service::balance;
+use weft_rules::policy::{Container, ContainerList};
+use weft_rules::service::balance;
 
 use super::Status;
 use super::descriptions::no_backend_error;

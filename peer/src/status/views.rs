@@ -8,10 +8,10 @@ use std::sync::Arc;
 use weft_api::gateway::Carrier;
 use weft_api::policy::Source;
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Container, ContainerList, Namespaces, Outside, Policy};
-use weft_desired::service::Service;
-use weft_desired::{Part, ServiceRules, Subject};
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::{Container, ContainerList, Namespaces, Outside, Policy};
+use weft_rules::service::Service;
+use weft_rules::{Part, ServiceRules, Subject};
 
 use super::Status;
 use crate::gateways::floating;

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_api::report::{ConnectionState, Reach};
-use weft_desired::{Part, ReconcileFault, Subject};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
+use weft_rules::{Part, ReconcileFault, Subject};
 use weft_wire::control::RefusalReason;
 use weft_wire::weave;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_desired::gateway::{Gateway, rank};
-use weft_desired::service::Service;
+use weft_rules::gateway::{Gateway, rank};
+use weft_rules::service::Service;
 use weft_trust::Authority;
 use weft_wire::{Nickname, PeerName};
 

@@ -1,6 +1,6 @@
 //! The cells in which weft may differ from Docker's bridge, each with its reason in the words of the manual.
 
-use weft_desired::nft::Ip;
+use weft_rules::nft::Ip;
 
 use super::WithIpv6;
 use super::table::Outcome::{self, Answered, Closed};

@@ -13,8 +13,8 @@ use socket2::{Domain, Socket, Type};
 use support::bed::Bed;
 use weft_api::Cidr;
 use weft_api::service::Protocol;
-use weft_desired::nft::Ip;
 use weft_linux::net::netns::{NetNs, run_in};
+use weft_rules::nft::Ip;
 
 use super::table::{Cell, Outcome, Party, Source, Table, Way};
 use super::{HOST, OUTSIDE};

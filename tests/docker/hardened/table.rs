@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_api::service::Protocol;
-use weft_desired::nft::Ip;
+use weft_rules::nft::Ip;
 
 /// The outcome of each connection.
 pub(super) type Table = BTreeMap<Cell, Outcome>;

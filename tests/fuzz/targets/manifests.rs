@@ -4,12 +4,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_desired::gateway::{self, Gateway};
-use weft_desired::nft::{Map, Step, Table, Verdict};
-use weft_desired::policy::{self, Container, Labels, Policy};
-use weft_desired::service::{self, Service};
-use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
 use weft_peer::Object;
+use weft_rules::gateway::{self, Gateway};
+use weft_rules::nft::{Map, Step, Table, Verdict};
+use weft_rules::policy::{self, Container, Labels, Policy};
+use weft_rules::service::{self, Service};
+use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
 /// Fuzzes manifests of every kind: each must survive a round trip, and build a table that the kernel would accept.
 pub(super) fn run(data: &[u8]) {

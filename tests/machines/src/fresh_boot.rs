@@ -8,7 +8,7 @@ use xtask::{built, nextest};
 use super::machine::Machine;
 
 /// The packages whose unit tests use the kernel.
-const PACKAGES: &str = "package(=weft-linux) | package(=weft-dataplane) | package(=weft-engines)";
+const PACKAGES: &str = "package(=weft-linux) | package(=weft-dataplane) | package(=weft-attach) | package(=weft-docker) | package(=weft-cni)";
 /// A namespace test for each of the kernel's facilities that weft uses.
 const SAMPLE: &[&str] = &[
     "containers_are_attached_listed_and_detached",

@@ -1,4 +1,4 @@
-//! Frames in and out of one peer: the crate `dataplane` and `src/daemon/forwarding.rs`, a call at a time.
+//! Frames in and out of one peer: the crate `dataplane` and `daemon/src/daemon/forwarding.rs`, a call at a time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! A host's disk, which takes its time and may be full, and the writer of `src/state/` in front of it.
+//! A host's disk, which takes its time and may be full, and the writer of `daemon/src/state/` in front of it.
 //!
 //! ```text
 //!   Effect::Save ──▶ the writer has all changes so far ──▶ written, or failed ──▶ Input::Saved

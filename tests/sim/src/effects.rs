@@ -1,13 +1,13 @@
-//! Carries out a peer's effects on simulated streams, disks and kernels, as `src/daemon/` does on a host.
+//! Carries out a peer's effects on simulated streams, disks and kernels, as `daemon/src/daemon/` does on a host.
 //!
 //! Invariant: effects are carried out in the order the peer gave them, and a crash may come between any two.
 
 use std::time::Duration;
 
-use weft_desired::Report;
 use weft_peer::{Effect, Input};
 use weft_router::Event;
 use weft_router::frames::session::{RecvSession, SendSession};
+use weft_rules::Report;
 
 use crate::broken::Broken;
 use crate::dataplane::Receiver;

@@ -1,4 +1,4 @@
-//! Handovers from a router to its successor, as in `src/daemon/succession.rs`, including failed ones.
+//! Handovers from a router to its successor, as in `daemon/src/daemon/succession.rs`, including failed ones.
 
 use weft_peer::Handover;
 use weft_router::frames::session::{RecvSession, SendSession};

@@ -1,12 +1,12 @@
 //! A host's kernel and its driver: each part of the desired state comes into force on its own, late, and not always at
-//! the first attempt, as in `crates/linux/src/reconcile/`.
+//! the first attempt, as in `host/linux/src/reconcile/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, ReconcileFault, Report, Subject};
 use weft_peer::Input;
+use weft_rules::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, ReconcileFault, Report, Subject};
 
 use crate::world::{Delivery, World};
 

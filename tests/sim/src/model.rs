@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use weft_desired::Ports;
 use weft_dns::Domain;
 use weft_ipam::{Addr, Allocator, ContainerId, RingId, Subnet};
 use weft_peer::Failure;
+use weft_rules::Ports;
 use weft_wire::{Frame, MacAddr};
 
 use crate::endpoints::Engines;

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use weft_desired::Part;
-use weft_desired::gateway::Gateway;
-use weft_desired::service::Service;
 use weft_gossip::{Kind, Revision};
 use weft_peer::{Failure, Now, Peer, Pending};
+use weft_rules::Part;
+use weft_rules::gateway::Gateway;
+use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 use crate::broken::Broken;

@@ -257,7 +257,7 @@ impl Peer {
 }
 
 impl World {
-    /// Starts a peer from its disk, as `src/startup` does.
+    /// Starts a peer from its disk, as `daemon/src/startup` does.
     pub(crate) fn boot(&mut self, n: usize) {
         let up = self.assemble(n, None);
         self.start_run(n, up);

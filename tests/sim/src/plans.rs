@@ -11,10 +11,10 @@ use weft_api::Cidr;
 use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
 use weft_api::roster::Change;
 use weft_api::trust::Invite;
-use weft_desired::manifest::Manifest;
-use weft_desired::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
 use weft_gossip::Kind;
 use weft_peer::{Batch, Failure};
+use weft_rules::manifest::Manifest;
+use weft_rules::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
 use weft_wire::NetworkKey;
 
 use crate::broken::Broken;

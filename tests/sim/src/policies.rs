@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde_json::json;
 use weft_api::endpoint::{self, Attach};
 use weft_api::policy::SetLabels;
-use weft_desired::policy::{Container, Packet, Policy, PolicyProtocol, Verdict, compile};
+use weft_rules::policy::{Container, Packet, Policy, PolicyProtocol, Verdict, compile};
 
 use crate::commands::Request;
 use crate::model::port;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use weft_api::ContainerId;
 use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
-use weft_desired::policy::Policy;
-use weft_desired::service::Service;
 use weft_ipam::BootstrapMode;
 use weft_peer::Goal;
+use weft_rules::policy::Policy;
+use weft_rules::service::Service;
 use weft_wire::{MacAddr, NetworkKey};
 
 use crate::commands::Request;

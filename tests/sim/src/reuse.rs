@@ -4,7 +4,7 @@
 
 use weft_api::Cidr;
 use weft_api::endpoint::{AddressSpec, Attach, Detach, Interface};
-use weft_desired::policy::Labels;
+use weft_rules::policy::Labels;
 use weft_wire::NetworkKey;
 
 use crate::broken::Broken;

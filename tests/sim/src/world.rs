@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
-use weft_desired::Part;
 use weft_ipam::Subnet;
 use weft_peer::{Input, Now};
 use weft_router::{ConnId, Reason};
+use weft_rules::Part;
 use weft_wire::PeerName;
 
 use crate::broken::Broken;

@@ -8,14 +8,14 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::json;
 use weft_api::manifest::{AppliedManifests, ApplyManifests, Difference};
-use weft_desired::manifest::Manifest;
+use weft_rules::manifest::Manifest;
+use weft_terminal::caller::{Caller, CommandResult, is_interactive};
+use weft_terminal::output::{count, joined, lines};
 
 use super::missed::MissedHosts;
 use super::policy::documents::{self, Document};
 use super::policy::manifests::{ignored_rules, refusal};
-use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::lookup::Names;
-use crate::output::{count, joined, lines};
 
 /// Set up policies, services, gateways, scopes and names from files
 ///

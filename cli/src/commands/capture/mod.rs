@@ -5,8 +5,7 @@ mod pcapng;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::IsTerminal;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -16,10 +15,10 @@ use clap::Args;
 use tokio::time::{MissedTickBehavior, interval};
 use weft_api::Client;
 use weft_api::report::Mac;
+use weft_terminal::caller::{Caller, CommandResult};
 use weft_wire::MacAddr;
 
 use self::frames::{Detail, Frames};
-use crate::caller::{Caller, CommandResult};
 use crate::lookup::{Names, Resolved};
 
 /// Capture the traffic of a container or a host, for Wireshark
@@ -148,8 +147,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[tokio::test]
     async fn a_capture_that_cannot_start_leaves_the_file_unchanged() {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::output::micros;
+use weft_terminal::output::micros;
 
 /// Writes frames as they arrive; each interface is declared on first use.
 #[derive(Debug)]

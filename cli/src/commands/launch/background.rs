@@ -13,13 +13,13 @@ use std::{env, thread};
 
 use anyhow::{Context, bail};
 use weft_api::{Client, Report};
-use weft_daemon::process::crash;
-use weft_daemon::process::program::{DETACHED, is_service, relaunch_command};
 use weft_daemon::startup::{AlreadyRunning, log_file};
 use weft_linux::system::executor::block_on;
+use weft_process::crash;
+use weft_process::program::{DETACHED, is_service, relaunch_command};
 use weft_settings::{Password, Settings};
+use weft_terminal::exit;
 
-use crate::exit;
 use crate::service::FATAL_ERROR_PREFIX;
 
 /// The time that the router may take to answer after it was started.

@@ -4,7 +4,7 @@
 
 use std::{env, path};
 
-use weft_daemon::process::program::is_service;
+use weft_process::program::is_service;
 use weft_settings::file::DEFAULT_CONFIG_PATH;
 use weft_settings::{Password, Settings, Source, Value, table};
 

@@ -4,10 +4,11 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 use weft_api::{Cidr, Client, Report};
 use weft_daemon::{Frontend, Watch};
+use weft_status as status;
+use weft_terminal::output::{Paint, with_causes};
+use weft_weave as weave;
 
 use crate::commands::watch::{FlowRecord, WatchArgs, watch};
-use crate::commands::weave;
-use crate::{Paint, status, with_causes};
 
 /// The commands of this program, as the router's [`Frontend`].
 pub(super) struct Commands;

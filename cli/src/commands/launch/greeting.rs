@@ -7,8 +7,9 @@ use weft_api::codes::Code;
 use weft_api::report::{Connection, Overlay, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
+use weft_terminal::output::Output;
 
-use crate::{GlobalArgs, Output};
+use crate::GlobalArgs;
 
 /// Prints to standard error the status of a newly started router, and how other hosts can join it.
 pub fn greet(global: &GlobalArgs, has_password: bool) {
@@ -190,8 +191,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::fresh;
+
     use super::*;
-    use crate::testing::fresh;
 
     fn target(target: &str) -> TargetStatus {
         TargetStatus {
@@ -206,7 +208,7 @@ mod tests {
 
     /// Returns a router whose one target, h2, is connected and reachable.
     fn joined() -> Router {
-        let mut router = crate::testing::busy().router;
+        let mut router = weft_status::testing::busy().router;
         let other = router.peers.iter().find(|peer| peer.reachable == Reach::Direct);
         router.target_status =
             vec![TargetStatus { connected: true, peer: other.map(|peer| peer.name), ..target("h2") }];

@@ -15,25 +15,27 @@ use anyhow::{anyhow, bail};
 use clap::{Args, Command};
 use weft_api::Report;
 use weft_daemon::config::{self, adoption};
-use weft_daemon::docker::proxy;
-use weft_daemon::docker::sockets::DockerSockets;
 use weft_daemon::handover::standby;
 use weft_daemon::kubernetes;
-use weft_daemon::process::crash;
-use weft_daemon::process::program::{PASSWORD, hide_password, start_over};
-use weft_daemon::process::termination::{self, Termination};
 use weft_daemon::startup::{self, AlreadyRunning, Launch};
 use weft_daemon::state::{self, Launched};
+use weft_docker::proxy_process as proxy;
+use weft_docker::sockets::DockerSockets;
 use weft_linux::system::executor::block_on;
+use weft_process::crash;
+use weft_process::program::{PASSWORD, hide_password, start_over};
+use weft_process::termination::{self, Termination};
 use weft_router::Target;
 use weft_settings::{Flags, Password, Settings};
+use weft_terminal::flags;
+use weft_terminal::output::{Output, summary};
 use weft_trust::Token;
 
 use self::background::running;
 use self::frontend::Commands;
+use crate::GlobalArgs;
 use crate::env_file::{EnvFileRecord, PasswordState};
 use crate::values::{LAUNCH, lenient};
-use crate::{GlobalArgs, Output, flags, summary};
 
 /// Start weft on this host (also: `up`)
 ///

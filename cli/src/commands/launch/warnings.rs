@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use clap::Command;
 use weft_daemon::state::Launched;
 use weft_settings::{Password, Settings, Source};
+use weft_weave as weave;
 
-use crate::commands::weave;
 use crate::variables;
 
 const WEAK_PASSWORD: &str = "this password can be guessed by an attacker who gets a router to connect to them. `weft password` makes a better one.";

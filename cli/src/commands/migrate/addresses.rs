@@ -13,10 +13,10 @@ use anyhow::Context;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_weave::cni;
 
 use super::installation::Member;
 use super::weave_net::{Allocation, Report};
-use crate::commands::weave::cni;
 
 /// The time that the first host may take to hand over addresses.
 const ADDRESS_TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -168,7 +168,7 @@ mod tests {
 
     fn blocks(report: &Report, others: &[&str]) -> String {
         let others = others.iter().map(|text| text.parse().unwrap()).collect();
-        crate::output::joined(own_blocks(report, &others), " ")
+        weft_terminal::output::joined(own_blocks(report, &others), " ")
     }
 
     #[test]

@@ -9,13 +9,16 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tokio::time::{Instant, sleep};
 use weft_api::Client;
-use weft_engines::attach::HOST_PREFIX;
-use weft_engines::docker::adopt::redirect_resolvers;
-use weft_engines::docker::driver::host_end;
-use weft_engines::docker_client::Docker;
+use weft_attach::HOST_PREFIX;
+use weft_attach::docker_client::Docker;
+use weft_docker::adopt::redirect_resolvers;
+use weft_docker::driver::host_end;
 use weft_linux::Netlink;
 use weft_linux::container::ports;
 use weft_linux::switch::ownership;
+use weft_terminal::caller::Caller;
+use weft_terminal::output::{Output, with_causes};
+use weft_weave::{programs, to_weave_holder};
 
 use super::record::{Journal, Record};
 use super::router::reset_args;
@@ -23,10 +26,7 @@ use super::snapshot::WeftSnapshot;
 use super::take_over::{WEAVE_PORT_PREFIX, plug_into};
 use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
-use crate::caller::Caller;
 use crate::commands::reset::{hand_over_and_stop, reset};
-use crate::commands::weave::{programs, to_weave_holder};
-use crate::{Output, with_causes};
 
 /// The name prefix of Weave Net's ports for attached containers, and how many characters follow it.
 const ATTACHED_PREFIX: &str = "vethwepl";

@@ -12,17 +12,17 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use weft_api::types::Network;
 use weft_api::{CallError, Client};
-use weft_daemon::process::stop::wait_until_stopped;
 use weft_linux::Netlink;
 use weft_linux::switch::bridge_link;
 use weft_linux::system::files::try_lock;
 use weft_linux::system::host_lookup::look_up;
+use weft_process::stop::wait_until_stopped;
+use weft_terminal::caller::Caller;
 
 use super::installation::Installation;
 use super::settings::Settings;
 use super::weave_net::Report;
 use super::{BRIDGE, SECOND_BRIDGE, names, oversize, router};
-use crate::caller::Caller;
 
 /// The flags that let weft run beside Weave Net without conflicts.
 const COEXISTENCE_FLAGS: [&str; 6] =

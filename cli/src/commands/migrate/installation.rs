@@ -5,18 +5,17 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use weft_api::{Cidr, ContainerId};
-use weft_engines::Container;
-use weft_engines::attach::IFNAME;
-use weft_engines::docker::adopt::waiting::waits;
-use weft_engines::docker_client::{ContainerSettings, Docker, ListedContainer};
+use weft_attach::docker_client::{ContainerSettings, Docker, ListedContainer};
+use weft_attach::{Container, IFNAME};
+use weft_docker::adopt::waiting::waits;
 use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
+use weft_weave as weave;
 
 use super::BRIDGE;
 use super::masquerade::NatRules;
 use super::weave_net::{Report, WeaveNet};
 use crate::commands::env::DOCKER_SOCKET;
-use crate::commands::weave;
 
 /// Weave Net's router on this host.
 pub(super) struct Installation {
@@ -99,8 +98,7 @@ pub(super) async fn container_ids(docker: &Docker) -> anyhow::Result<BTreeSet<St
 
 /// Returns Docker's containers that use the network, sorted by name.
 pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
-    let networks =
-        docker.containers_on(|driver: &str| weft_daemon::docker::plugin::drivers(true).contains(&driver)).await?;
+    let networks = docker.containers_on(|driver: &str| weft_docker::plugin::drivers(true).contains(&driver)).await?;
     let of_plugin: Vec<String> = networks.into_iter().flat_map(|(_, names)| names).collect();
     let containers = docker.containers().await?;
     let mut members = Vec::new();

@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Called, Client, ContainerId};
+use weft_weave as weave;
 
 use super::SECOND_BRIDGE;
 use super::weave_net::{Report, WeaveNet};
-use crate::commands::weave;
 
 /// The holder under which Weave Net's names are registered in weft.
 const HOLDER_IN_WEFT: &str = "weave-net";

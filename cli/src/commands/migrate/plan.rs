@@ -6,9 +6,12 @@ use std::path::Path;
 
 use serde::Serialize;
 use weft_api::types::AddName;
-use weft_engines::docker::proxy::Daemon;
-use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_docker::proxy::Daemon;
+use weft_docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::Netlink;
+use weft_terminal::output::joined;
+use weft_terminal::table::Table;
+use weft_weave::programs;
 
 use super::boot::{self, Boot};
 use super::installation::{Installation, Member, State, container_ids, members};
@@ -17,9 +20,6 @@ use super::settings::{FlagOutcome, Settings};
 use super::snapshot::Workloads;
 use super::{BRIDGE, addresses, names, take_over};
 use crate::commands::env::DOCKER_SOCKET;
-use crate::commands::weave::programs;
-use crate::output::joined;
-use crate::table::Table;
 
 /// The consequences of one step on this host.
 #[derive(Debug, Default, Serialize)]

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 use weft_api::Client;
 use weft_api::codes::Code;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
+use weft_terminal::exit;
 
 use crate::commands::reset::ResetArgs;
-use crate::exit;
 
 const ROUTER_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that the router may take to notice that the journal is gone.

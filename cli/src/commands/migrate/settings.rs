@@ -8,15 +8,15 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::json;
-use weft_engines::docker_client::ContainerSettings;
+use weft_attach::docker_client::ContainerSettings;
 use weft_linux::system::files::{self, remove_if_present};
 use weft_settings::weave::is_off;
 use weft_settings::{Flags, Layers, file, table};
+use weft_terminal::output::{joined, lines};
+use weft_weave::invocation::PROXY_SOCKET;
 
 use super::BRIDGE;
 use super::weave_net::{DEFAULT_API_ADDRESS, Report, flags};
-use crate::commands::weave::invocation::PROXY_SOCKET;
-use crate::output::{joined, lines};
 
 /// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     fn settings(arguments: &str) -> Settings {
-        let report = include_str!("../../../../tests/weave-net-report.json");
+        let report = include_str!("../../../tests/weave-net-report.json");
         let service = ContainerSettings {
             restart: "always".to_owned(),
             variables: vec!["WEAVE_PASSWORD=a \"good\" one".to_owned()],

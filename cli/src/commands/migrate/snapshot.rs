@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use weft_api::report::Name;
 use weft_api::types::{AddName, ENDPOINT_PREFIX, is_engine_id};
 use weft_api::{Cidr, ContainerId};
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
 use weft_linux::Netlink;
 
 use super::installation::{Installation, Member, addresses_of, container_ids, members};

@@ -12,15 +12,17 @@ use std::time::Duration;
 use weft_api::Client;
 use weft_api::report::{ConnectionState, Router};
 use weft_api::types::Connect;
-use weft_engines::AddressSpec;
-use weft_engines::attach::HOST_PREFIX;
-use weft_engines::attach::expose::{Masquerade, expose};
-use weft_engines::docker::adopt::adopt;
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
+use weft_attach::expose::{Masquerade, expose};
+use weft_attach::{AddressSpec, HOST_PREFIX};
+use weft_docker::adopt::adopt;
 use weft_linux::container::ports;
 use weft_linux::switch::bridge::remove_address;
 use weft_linux::switch::ownership;
 use weft_linux::{Netlink, NetlinkError};
+use weft_terminal::caller::Caller;
+use weft_terminal::output::with_causes;
+use weft_weave::programs;
 
 use super::boot::Boot;
 use super::installation::Installation;
@@ -28,11 +30,8 @@ use super::record::{Journal, Record};
 use super::settings::Settings;
 use super::snapshot::WeaveSnapshot;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
-use crate::caller::Caller;
 use crate::commands::launch::greeting::{is_named, not_naming, wait_for_report};
-use crate::commands::weave::programs;
-use crate::commands::weave::setup::set_up_docker;
-use crate::with_causes;
+use crate::commands::setup::weave::set_up_docker;
 
 /// Name prefixes of the ports that stay on the old bridge: its router's, and those of joined bridges.
 const ROUTER_PORTS: [&str; 2] = ["vethwe-", "vethweb"];

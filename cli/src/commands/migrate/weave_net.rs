@@ -13,10 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use weft_api::Cidr;
-use weft_engines::docker_client::ContainerSettings;
+use weft_attach::docker_client::ContainerSettings;
+use weft_weave::variable;
 
 use crate::LaunchArgs;
-use crate::commands::weave::variable;
 
 /// The address of Weave Net's API, unless `WEAVE_HTTP_ADDR` or `--http-addr` overrides it.
 pub(super) const DEFAULT_API_ADDRESS: &str = "127.0.0.1:6784";

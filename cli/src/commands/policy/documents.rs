@@ -8,7 +8,7 @@ use saphyr::{LoadableYamlNode, MarkedYaml, Scalar, YamlData};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Number, Value};
 use weft_api::values::decoded;
-use weft_desired::policy::Step;
+use weft_rules::policy::Step;
 
 use super::budget::{Budget, MAX_VALUES};
 

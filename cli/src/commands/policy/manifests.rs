@@ -2,7 +2,7 @@
 
 use anyhow::{anyhow, bail};
 use serde_json::Value;
-use weft_desired::policy::{KIND, Policy, Rejected, Step, admit};
+use weft_rules::policy::{KIND, Policy, Rejected, Step, admit};
 
 use super::documents::Document;
 

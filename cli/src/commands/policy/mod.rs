@@ -15,13 +15,13 @@ use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, SPOOFED, Source, TestPolicies, TestedPolicies,
 };
-use weft_desired::policy::{Direction, Policy, PolicyId};
+use weft_rules::policy::{Direction, Policy, PolicyId};
+use weft_terminal::caller::{Caller, CommandResult, NotFoundError};
+use weft_terminal::output::{joined, lines};
+use weft_terminal::table::Table;
 
-use crate::caller::{Caller, CommandResult, NotFoundError};
 use crate::commands::missed::MissedHosts;
 use crate::lookup::{Names, Resolved, host_instead_of_container_message};
-use crate::output::{joined, lines};
-use crate::table::Table;
 
 /// Control which containers may talk to each other
 ///

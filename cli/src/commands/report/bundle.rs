@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use weft_api::Client;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::Paint;
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::check::CheckResult;
-use crate::output::Paint;
 
 /// Writes the diagnostic bundle to a file that only its owner can read.
 pub(super) async fn run(caller: &mut Caller, path: &Path) -> CommandResult {

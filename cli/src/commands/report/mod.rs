@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_weave as weave;
 
 use self::template::fill;
-use crate::caller::{Caller, CommandResult};
-use crate::commands::weave;
 
 /// Print the router's full state as JSON, or write a support bundle
 #[derive(Debug, Clone, Args)]

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::timeout;
-use weft_daemon::docker::plugin;
-use weft_engines::docker::driver::{EXIT_TIMEOUT, is_our_driver, remove_docker_network, remove_gateway_bridge};
-use weft_engines::docker::proxy::own_socket;
-use weft_engines::docker_client::{Docker, DockerError};
+use weft_attach::docker_client::{Docker, DockerError};
+use weft_docker::driver::{EXIT_TIMEOUT, is_our_driver, remove_docker_network, remove_gateway_bridge};
+use weft_docker::plugin;
+use weft_docker::proxy::own_socket;
 use weft_linux::system::process;
 use weft_settings::weave::uses_weave_names;
 

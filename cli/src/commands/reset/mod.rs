@@ -15,38 +15,37 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
+use certificate::Membership;
 use clap::Args;
+use docker::remove_plugin;
+pub(super) use docker::stop_plugin;
 use weft_api::{CallError, Client, ContainerId, routes};
-use weft_daemon::docker::compose::ComposeFolder;
-use weft_daemon::docker::discovery;
-use weft_daemon::process::stop::wait_until_stopped;
-use weft_engines::attach::HOST_PREFIX;
-use weft_engines::attach::list::list;
-use weft_engines::docker::driver::{ADDRESS_BOOK_FILE, Leases};
-use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
-use weft_engines::docker::runtime::late;
-use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_attach::HOST_PREFIX;
+use weft_attach::list::list;
+use weft_docker::compose_folder::ComposeFolder;
+use weft_docker::discovery;
+use weft_docker::driver::{ADDRESS_BOOK_FILE, Leases};
+use weft_docker::proxy::{Daemon, own_socket, place, socket_beside};
+use weft_docker::runtime::late;
+use weft_docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::container::{docker_ports, gateway_bridge};
 use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::switch::bridge::network_alias_prefix;
-use weft_linux::switch::docker_bridges;
-use weft_linux::switch::{bridge_link, ownership};
+use weft_linux::switch::{bridge_link, docker_bridges, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::{self, try_lock};
 use weft_linux::{Netlink, reconcile};
+use weft_process::stop::wait_until_stopped;
 use weft_settings::parse::Ifname;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside, token_beside};
+use weft_terminal::caller::{Caller, CommandResult, is_interactive};
+use weft_terminal::flags::socket;
+use weft_terminal::output::joined;
 
-use crate::caller::{Caller, CommandResult, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
-use crate::flags::socket;
-use crate::output::joined;
 use crate::service::{self, Configuration};
-use certificate::Membership;
-use docker::remove_plugin;
-pub(super) use docker::stop_plugin;
 
 /// Leave the network and delete this host's state
 ///

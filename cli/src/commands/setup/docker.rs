@@ -8,12 +8,12 @@ use anyhow::{Context, bail};
 use clap::Args;
 use tokio::time::Instant;
 use weft_api::Client;
-use weft_engines::docker::managed::{self, PluginOutcome};
-use weft_engines::docker::proxy::Daemon;
-use weft_engines::docker::setup;
-use weft_engines::docker::setup::dockerd::{self, Dockerd};
-use weft_engines::docker::setup::{DaemonSettings, Resolver, Setup, Undo, stand_in};
-use weft_engines::docker_client;
+use weft_attach::docker_client;
+use weft_docker::managed::{self, PluginOutcome};
+use weft_docker::proxy::Daemon;
+use weft_docker::proxy::info::{has_runtime_as_default, knows_runtime};
+use weft_docker::setup::dockerd::{self, Dockerd};
+use weft_docker::setup::{self, DaemonSettings, Resolver, Setup, Undo, stand_in};
 
 use crate::commands::env::{DOCKER_SOCKET, POLL_INTERVAL};
 
@@ -35,7 +35,7 @@ pub struct SetupDockerArgs {
     #[arg(long, conflicts_with = "undo")]
     pub dns: bool,
     /// dockerd's configuration file
-    #[arg(long, value_name = "FILE", default_value = weft_engines::docker::setup::DAEMON_JSON)]
+    #[arg(long, value_name = "FILE", default_value = weft_docker::setup::DAEMON_JSON)]
     pub config: PathBuf,
 }
 
@@ -46,7 +46,7 @@ pub struct SetupDockerPluginArgs {
     #[arg(long)]
     pub undo: bool,
     /// Name of the plugin, the same on all nodes
-    #[arg(long, value_name = "NAME", default_value = weft_engines::docker::managed::NAME)]
+    #[arg(long, value_name = "NAME", default_value = weft_docker::managed::NAME)]
     pub name: String,
 }
 
@@ -238,7 +238,7 @@ async fn reload_with_runtime(dockerd: Option<Dockerd>, config: &Path) -> anyhow:
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let started = Instant::now();
     while started.elapsed() < RELOAD_TIMEOUT {
-        if daemon.knows_runtime().await? {
+        if knows_runtime(&daemon).await? {
             return Ok(RUNTIME_ADDED);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -261,8 +261,8 @@ async fn reload_without_runtime(
     dockerd.reload().context(NOT_RELOADED)?;
     let started = Instant::now();
     while started.elapsed() < RELOAD_TIMEOUT {
-        let known = daemon.knows_runtime().await?;
-        if !daemon.has_runtime_as_default().await? && known == kept {
+        let known = knows_runtime(&daemon).await?;
+        if !has_runtime_as_default(&daemon).await? && known == kept {
             return Ok(if kept { None } else { Some(RUNTIME_REMOVED) });
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -14,14 +14,14 @@ use clap::{Args, Command, FromArgMatches};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use weft_api::{CallError, ContainerId};
-use weft_engines::attach::expose::{Masquerade, expose};
-use weft_engines::cni::chain::Chain;
-use weft_engines::cni::setup;
+use weft_attach::expose::{Masquerade, expose};
+use weft_cni::chain::Chain;
+use weft_cni::setup;
 use weft_kubernetes::{Account, ApiError, Client};
+use weft_terminal::caller::{Caller, CommandResult, find_call_error};
 
 use self::rotation::Rotation;
 use super::NOT_SET_UP;
-use crate::caller::{Caller, CommandResult, find_call_error};
 use crate::commands::attach::with_wait_notice;
 use crate::commands::reset::{ResetArgs, reset};
 
@@ -44,10 +44,10 @@ pub struct SetupKubernetesArgs {
     #[arg(long, conflicts_with_all = ["undo", "stay"])]
     pub check: bool,
     /// Directory of CNI plugins
-    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
     /// Directory of CNI configurations; pods use the first by name
-    #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
+    #[arg(long, env = "WEFT_CNI_CONF_DIR", value_name = "DIR", default_value = weft_cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
     /// Directory of the service account, as given to `weft launch`
     #[arg(

@@ -1,23 +1,22 @@
 //! `weft setup`: integrates weft with this host's container runtimes, and with scripts.
 
-mod compose;
 pub(super) mod docker;
 mod kubernetes;
 pub(super) mod record;
+pub(super) mod weave;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use weft_engines::cni::setup;
-use weft_engines::{podman, rootless};
+use weft_cni::{podman, rootless, setup};
+use weft_compose::setup::SetupComposeArgs;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_weave::is_called_as_weave;
 
-use self::compose::SetupComposeArgs;
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
-use super::weave::setup::SetupWeaveArgs;
-use crate::caller::{Caller, CommandResult};
-use crate::commands::weave;
+use self::weave::SetupWeaveArgs;
 
 /// Set up Compose, Docker, podman, Nomad or Kubernetes to use weft
 #[derive(Debug, Clone, Args)]
@@ -86,10 +85,10 @@ pub struct SetupCniArgs {
     #[arg(long)]
     pub undo: bool,
     /// Directory of CNI plugins
-    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_engines::cni::setup::BIN_DIR)]
+    #[arg(long, env = "WEFT_CNI_BIN_DIR", value_name = "DIR", default_value = weft_cni::setup::BIN_DIR)]
     pub bin_dir: PathBuf,
     /// Directory of CNI configurations
-    #[arg(long, value_name = "DIR", default_value = weft_engines::cni::setup::CONF_DIR)]
+    #[arg(long, value_name = "DIR", default_value = weft_cni::setup::CONF_DIR)]
     pub conf_dir: PathBuf,
 }
 
@@ -138,13 +137,13 @@ pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Comman
             caller.print_notes(&notes);
             Ok(())
         }
-        SetupCommand::Compose(args) => compose::run(caller, &args).await,
+        SetupCommand::Compose(args) => weft_compose::setup::run(caller, &args).await,
         SetupCommand::Cni(args) => setup_cni(caller, &args),
         SetupCommand::Kubernetes(args) => kubernetes::run(caller, &args).await,
         SetupCommand::Nomad(args) => setup_nomad(caller, &args),
         SetupCommand::Podman(args) => setup_podman(caller, &args),
         SetupCommand::DockerPlugin(args) => setup_docker_plugin(caller, &args).await,
-        SetupCommand::Weave(args) => weave::setup::run(caller, &args).await,
+        SetupCommand::Weave(args) => weave::run(caller, &args).await,
     }
 }
 
@@ -203,8 +202,8 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
 
 /// Runs `setup-cni`, which also installs Weave Net's CNI plugins if the program was called as `weave`.
 pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> CommandResult {
-    if weave::is_called_as_weave() {
-        weave::setup::install_plugins(&args.bin_dir, args.undo).await?;
+    if is_called_as_weave() {
+        weave::install_plugins(&args.bin_dir, args.undo).await?;
     }
     setup_cni(caller, args)
 }

@@ -5,13 +5,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use clap::{Args, Command, FromArgMatches};
 use weft_api::Client;
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_weave::{NAME, programs};
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::setup::docker::{self, SetupDockerArgs};
-use crate::commands::weave::NAME;
-use crate::commands::weave::programs;
 
 /// Arguments of `setup weave`.
 #[derive(Debug, Clone, Args)]
@@ -75,7 +74,7 @@ async fn refuse_beside_weave_net() -> anyhow::Result<()> {
     let Ok(docker) = Docker::open_at(DOCKER_SOCKET.as_ref()).await else {
         return Ok(());
     };
-    let found = docker.container_settings(&super::invocation::container_name()).await?;
+    let found = docker.container_settings(&weft_weave::invocation::container_name()).await?;
     ensure!(
         found.is_none_or(|router| !router.running),
         "Weave Net runs on this host: `weft migrate` moves it to weft, and replaces its programs too"

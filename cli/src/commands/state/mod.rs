@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use weft_daemon::state::edit::{self, Operator};
 use weft_settings::paths::DEFAULT_STATE_DIR;
+use weft_terminal::output::Output;
 
-use crate::{GlobalArgs, Output};
+use crate::GlobalArgs;
 
 /// Show or edit this host's state file
 ///

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use weft_api::routes;
+use weft_status::testing::{assert_snapshot, busy, fresh};
+use weft_terminal::exit;
 
 use super::*;
-use crate::exit;
-use crate::testing::{assert_snapshot, busy, fresh};
 
 #[derive(Debug, Parser)]
 struct Weft {

@@ -4,7 +4,7 @@ use clap::Parser;
 
 use crate::LaunchArgs;
 use crate::commands::attach::AddressOrTarget;
-use crate::commands::weave::commands::WeaveCommand;
+use crate::commands::weave::WeaveCommand;
 use crate::commands::*;
 
 /// One Ethernet for containers on many hosts

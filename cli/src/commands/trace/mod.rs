@@ -31,6 +31,8 @@ use weft_api::survey::Place;
 use weft_linux::Netlink;
 use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::switch::overlap::routes_to;
+use weft_terminal::caller::{self, Caller, CommandResult, NotFoundError};
+use weft_terminal::output::{count, joined, lines, ms, with_causes};
 use weft_wire::NetworkKey;
 
 use self::cause::{Cause, End};
@@ -43,10 +45,7 @@ use self::steps::{Steps, blocked};
 use super::network;
 use super::ping::{self, LostBetweenHosts, Pong};
 use super::policy::{Destination, bypass, destination, verdict};
-use crate::caller::{self, Caller, CommandResult, NotFoundError};
 use crate::lookup::{Names, Resolved, host_instead_of_container_message, unattached_message};
-use crate::output::{count, joined, lines, ms};
-use crate::with_causes;
 
 /// The time that a test connection may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

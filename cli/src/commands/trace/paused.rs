@@ -4,9 +4,9 @@ use weft_api::Client;
 use weft_api::directory::Container;
 use weft_api::service::PAUSED_LABEL;
 use weft_api::survey::Place;
+use weft_terminal::caller::CommandResult;
 
 use super::steps::blocked;
-use crate::caller::CommandResult;
 
 /// The paused containers of all hosts.
 #[derive(Debug)]

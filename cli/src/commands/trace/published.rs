@@ -14,16 +14,15 @@ use weft_api::inspection::Inspect;
 use weft_api::policy::TestPolicies;
 use weft_api::service::{Port, ServiceStatus, Services};
 use weft_linux::container::listeners::no_listener;
+use weft_terminal::caller::CommandResult;
+use weft_terminal::output::{count, joined, with_causes};
 
 use super::MAX_TRIED_CONTAINERS;
 use super::paused::Paused;
 use super::steps::{Steps, blocked};
-use crate::caller::CommandResult;
 use crate::commands::ping;
 use crate::commands::policy::{Destination, verdict};
 use crate::lookup::{Names, Resolved};
-use crate::output::{count, joined};
-use crate::with_causes;
 
 /// A trace from outside, in progress.
 pub(super) struct OutsideTrace<'a> {

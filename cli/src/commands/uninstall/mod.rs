@@ -12,19 +12,19 @@ use std::{env, fs, io};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use weft_api::{CallError, Client, ContainerId, routes};
-use weft_engines::attach::list::list;
-use weft_engines::docker::absent_plugin;
-use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER, is_our_driver};
-use weft_engines::docker::proxy::{Daemon, socket_beside};
-use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
-use weft_engines::docker_client::Docker;
-use weft_engines::podman;
+use weft_attach::docker_client::Docker;
+use weft_attach::list::list;
+use weft_cni::podman;
+use weft_docker::absent_plugin;
+use weft_docker::driver::{BRIDGE_IPAM, DRIVER, is_our_driver};
+use weft_docker::proxy::{Daemon, socket_beside};
+use weft_docker::setup::{DAEMON_JSON, users_of_runtime};
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::joined;
 
 use super::env::{DOCKER_SOCKET, docker_socket};
 use super::reset::{self, ResetArgs};
 use super::setup::{self, SetupCommand, record};
-use crate::caller::{Caller, CommandResult};
-use crate::output::joined;
 use crate::service;
 
 /// The directory in which Docker keeps its networks.
@@ -61,7 +61,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args, packag
         reset::ensure_nothing_to_hand_over(args)?;
     }
     // A host of a lab sees the files of the machine that it runs on.
-    let is_real_host = !super::lab::is_inside();
+    let is_real_host = !weft_lab::is_inside();
     let docker = match docker_socket(&socket_beside(caller.client.socket())) {
         Ok(socket) => Docker::open_at(&socket).await,
         Err(error) => Err(error),
@@ -211,7 +211,7 @@ async fn needs_undoing(command: &SetupCommand, docker: Option<&Docker>) -> bool 
         },
         // The files of a project belong to its repository, and other hosts use them too.
         SetupCommand::Compose(_) => false,
-        SetupCommand::Weave(args) => super::weave::setup::is_set_up(args),
+        SetupCommand::Weave(args) => super::setup::weave::is_set_up(args),
         SetupCommand::Cni(_) | SetupCommand::Kubernetes(_) | SetupCommand::Nomad(_) | SetupCommand::Podman(_) => true,
     }
 }

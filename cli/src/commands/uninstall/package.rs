@@ -4,15 +4,15 @@
 //! need goes, and Docker is left so that it never waits for weft.
 
 use weft_api::CallError;
-use weft_daemon::process::stop::wait_until_stopped;
-use weft_engines::docker::driver::{is_our_driver, remove_gateway_bridge};
-use weft_engines::docker::proxy::{place, socket_beside};
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
+use weft_docker::driver::{is_our_driver, remove_gateway_bridge};
+use weft_docker::proxy::{place, socket_beside};
+use weft_process::stop::wait_until_stopped;
+use weft_terminal::caller::{Caller, CommandResult};
 
 use super::super::env::docker_socket;
 use super::super::reset::{self, ResetArgs};
 use super::{dependents, describe_absent, possible_drivers, project_advice};
-use crate::caller::{Caller, CommandResult};
 
 pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult {
     let proxy = socket_beside(caller.client.socket());

@@ -12,19 +12,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::Args;
+use flows::{Flow, FlowKind, Flows, Verdict};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use weft_api::Client;
 use weft_api::policy::TestPolicies;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{micros, ms, with_causes};
 
-use crate::caller::{Caller, CommandResult};
 use crate::commands::capture::frames::{Detail, Frames};
 use crate::commands::{ping, policy};
 use crate::lookup::{Names, Resolved, host_instead_of_container_message};
-use crate::output::{micros, ms};
-use crate::with_causes;
-use flows::{Flow, FlowKind, Flows, Verdict};
 
 /// Show connections of this host's containers as they begin, and why any fail
 ///
@@ -264,8 +263,9 @@ const MAX_CONCURRENT_DIAGNOSES: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    use weft_status::testing::busy;
+
     use super::*;
-    use crate::testing::busy;
 
     #[tokio::test]
     async fn a_container_to_watch_is_found_by_any_name_and_an_unknown_name_is_refused() {

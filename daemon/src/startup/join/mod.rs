@@ -20,12 +20,12 @@ use weft_api::{CallError, Client};
 use weft_ipam::{RingId, SavedPool};
 use weft_peer::state::{MachineMatch as Ownership, TrustState};
 use weft_peer::{Joined, Verdict};
+use weft_process::stop::wait_until_stopped;
 use weft_trust::Token;
 
 use self::applicant::{Applicant, JoinError};
 use super::loaded_state::{copied_certificate, new_state};
 use crate::host::machine_identity;
-use crate::process::stop::wait_until_stopped;
 use crate::state::{Launched, PoolState, State, Store, known_hosts};
 
 /// The result of joining a network.

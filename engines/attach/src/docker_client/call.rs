@@ -27,7 +27,7 @@ const MAX_RESPONSE_SIZE: usize = 64 << 20;
 
 /// A prepared request to Docker's API, which has not been sent yet.
 #[must_use]
-pub(crate) struct Call<'a> {
+pub struct Call<'a> {
     daemon: &'a Daemon,
     method: Method,
     target: String,
@@ -38,7 +38,7 @@ pub(crate) struct Call<'a> {
 
 impl Daemon {
     /// Prepares a call. `target` is a path and maybe a query, percent-encoded already: see [`escape`].
-    pub(crate) fn call(&self, method: Method, target: &str) -> Call<'_> {
+    pub fn call(&self, method: Method, target: &str) -> Call<'_> {
         Call {
             daemon: self,
             method,
@@ -67,12 +67,12 @@ impl Call<'_> {
     }
 
     /// Sends the request and discards the body of the response.
-    pub(crate) async fn run(self) -> Result<(), DaemonError> {
+    pub async fn run(self) -> Result<(), DaemonError> {
         self.response_body().await.map(drop)
     }
 
     /// Sends the request and parses the response as JSON.
-    pub(crate) async fn read<T: DeserializeOwned + Default>(self) -> Result<T, DaemonError> {
+    pub async fn read<T: DeserializeOwned + Default>(self) -> Result<T, DaemonError> {
         self.parse(&self.response_body().await?)
     }
 

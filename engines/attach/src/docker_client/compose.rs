@@ -8,24 +8,27 @@ use super::model::ContainerSummary;
 use super::names::{COMPOSE_SERVICE, is_one_off};
 
 /// The label with the name of the Compose project of a container or a network.
-pub(crate) const PROJECT_LABEL: &str = "com.docker.compose.project";
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
 /// A container that Compose has created for a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Replica {
-    pub(crate) project: String,
-    pub(crate) service: String,
-    pub(crate) state: State,
+pub struct Replica {
+    /// The name of the Compose project.
+    pub project: String,
+    /// The name of the service in that project.
+    pub service: String,
+    /// How far the container has come.
+    pub state: State,
     /// The time of the container's creation, in Unix seconds.
-    pub(crate) created: i64,
+    pub created: i64,
     /// The project's folder.
-    pub(crate) folder: PathBuf,
+    pub folder: PathBuf,
     /// The project's first file.
-    pub(crate) file: PathBuf,
+    pub file: PathBuf,
     /// The places on the host of the volumes and the bind mounts that the container can write to.
-    pub(crate) written: Vec<PathBuf>,
+    pub written: Vec<PathBuf>,
 }
 
 impl Replica {

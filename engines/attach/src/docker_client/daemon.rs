@@ -9,15 +9,16 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::UnixStream;
 
+use super::model::Info;
 use super::process;
 
 /// An HTTP body, either built locally or forwarded by the proxy.
-pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
+pub type Body = BoxBody<Bytes, hyper::Error>;
 
 /// The address of dockerd: the path of its Unix socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,12 +62,12 @@ impl Daemon {
     }
 
     /// Opens a connection.
-    pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
+    pub async fn connect(&self) -> Result<UnixStream, DaemonError> {
         UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(connect_error_message(self, &error)))
     }
 
     /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.
-    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, DaemonError> {
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, DaemonError> {
         let stream = self.connect().await?;
         let mut client = http1::Builder::new();
         let handshake = client.preserve_header_case(true).handshake(TokioIo::new(stream));
@@ -83,6 +84,17 @@ impl Daemon {
         // hyper's own message leaves out the cause.
         let error = anyhow::Error::new(error);
         DaemonError::Failed(format!("Docker on {self} broke off: {error:#}"))
+    }
+
+    /// Asks dockerd for its runtimes and its data directory.
+    pub async fn info(&self) -> Result<Info, DaemonError> {
+        match self.call(Method::GET, "/info").read().await {
+            // This error comes from weft's proxy, and says why the proxy cannot reach dockerd.
+            Err(DaemonError::Refused { message, .. }) if message.starts_with("weft: ") => {
+                Err(DaemonError::Failed(message.trim_start_matches("weft: ").to_owned()))
+            }
+            answer => answer,
+        }
     }
 }
 
@@ -124,6 +136,6 @@ fn connect_error_message(daemon: &Daemon, source: &io::Error) -> String {
 }
 
 /// Returns an HTTP body that consists of these bytes.
-pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }

@@ -4,10 +4,10 @@
 //! inside a call from Docker to a plugin: it would deadlock.
 
 mod call;
-pub(crate) mod compose;
+pub mod compose;
 mod daemon;
 mod discovery;
-pub(crate) mod model;
+pub mod model;
 mod names;
 mod process;
 pub(crate) mod swarm;
@@ -33,10 +33,10 @@ use self::names::{is_one_off, parse_link};
 use call::{Call, escape};
 use model::{ContainerDetails, ContainerSummary, EventMessage};
 
-pub(crate) use daemon::{Body, full};
+pub use daemon::{Body, full};
 pub use daemon::{Daemon, DaemonError};
 pub use names::DockerNames;
-pub(crate) use names::{NameSources, aliases_at, is_generated_name, project_service};
+pub use names::{NameSources, aliases_at, is_generated_name, project_service};
 
 /// The id prefix for interfaces on Docker's networks, and for their names.
 pub const ENDPOINT_PREFIX: &str = weft_api::types::ENDPOINT_PREFIX;
@@ -49,7 +49,7 @@ pub fn with_tag(plugin: &str) -> String {
 }
 
 /// Returns the id under which the router records the DNS names of a Docker endpoint.
-pub(crate) fn endpoint_names_id(endpoint: &str) -> Option<ContainerId> {
+pub fn endpoint_names_id(endpoint: &str) -> Option<ContainerId> {
     let short = endpoint.get(..12).unwrap_or(endpoint);
     ContainerId::new(format!("{ENDPOINT_PREFIX}{short}")).ok()
 }
@@ -77,7 +77,7 @@ pub struct DockerContainer {
 
 impl DockerContainer {
     /// Returns the names by which Docker resolves the container on the network of one endpoint.
-    pub(crate) fn names_at(&self, endpoint: &str) -> DockerNames {
+    pub fn names_at(&self, endpoint: &str) -> DockerNames {
         let mut names = self.names.clone();
         names.aliases.retain(|(id, _)| id.is_empty() || id == endpoint);
         names.aliases.extend(self.resolution.hostname.clone().map(|hostname| (String::new(), hostname)));
@@ -114,11 +114,11 @@ pub struct ListedContainer {
     /// The Compose or stack service that the container belongs to.
     pub service: Option<Claim>,
     /// The container's part in a Compose project.
-    pub(crate) replica: Option<Replica>,
+    pub replica: Option<Replica>,
     /// What discovery shows of the container.
-    pub(crate) description: weft_api::discovery::Container,
+    pub description: weft_api::discovery::Container,
     /// True if the container mounts the discovery socket.
-    pub(crate) uses_discovery: bool,
+    pub uses_discovery: bool,
     /// The weft service that the container's labels declare.
     pub declared_service: Option<String>,
     /// The container's interfaces on Docker's networks.
@@ -133,12 +133,12 @@ pub struct ListedContainer {
 
 impl ListedContainer {
     /// Returns the container's name without the slash in front.
-    pub(crate) fn short_name(&self) -> &str {
+    pub fn short_name(&self) -> &str {
         self.name.trim_start_matches('/')
     }
 
     /// Returns whether this container shares the network namespace of `owner`.
-    pub(crate) fn is_behind(&self, owner: &Self) -> bool {
+    pub fn is_behind(&self, owner: &Self) -> bool {
         let named = self.namespace_owner.as_deref();
         named.is_some_and(|named| named == owner.id.as_str() || named == owner.short_name())
     }
@@ -257,7 +257,7 @@ impl Docker {
     }
 
     /// Returns whether the socket of [`Docker::open`] exists.
-    pub(crate) fn has_socket() -> bool {
+    pub fn has_socket() -> bool {
         Self::socket().is_ok_and(|socket| socket.exists())
     }
 
@@ -280,7 +280,7 @@ impl Docker {
     }
 
     /// Returns the id of the daemon's process, if that is visible.
-    pub(crate) fn process(&self) -> Option<u32> {
+    pub fn process(&self) -> Option<u32> {
         process::dockerd_at(&self.daemon.0)
     }
 
@@ -351,22 +351,22 @@ impl Docker {
     }
 
     /// Returns all networks with this name: Docker allows several.
-    pub(crate) async fn networks_named(&self, name: &str) -> Result<Vec<Network>, DockerError> {
+    pub async fn networks_named(&self, name: &str) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| network.name == name).await
     }
 
     /// Returns all networks whose driver matches the predicate.
-    pub(crate) async fn networks(&self, driver: impl Fn(&str) -> bool) -> Result<Vec<Network>, DockerError> {
+    pub async fn networks(&self, driver: impl Fn(&str) -> bool) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| driver(&network.driver)).await
     }
 
     /// Returns the network with this name or id, and its containers.
-    pub(crate) async fn network(&self, name: &str) -> Result<Network, DockerError> {
+    pub async fn network(&self, name: &str) -> Result<Network, DockerError> {
         Ok(self.get(&format!("/networks/{}", escape(name))).read().await?)
     }
 
     /// Returns all networks that match the predicate.
-    pub(crate) async fn networks_with(&self, wanted: impl Fn(&Network) -> bool) -> Result<Vec<Network>, DockerError> {
+    pub async fn networks_with(&self, wanted: impl Fn(&Network) -> bool) -> Result<Vec<Network>, DockerError> {
         let mut networks: Vec<Network> = self.get("/networks").read().await?;
         networks.retain(wanted);
         Ok(networks)
@@ -385,7 +385,7 @@ impl Docker {
     }
 
     /// Returns those interfaces of all running containers that have a MAC address.
-    pub(crate) async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
+    pub async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
         let mut found = Vec::new();
         for id in self.running().await? {
             // The container may have been removed meanwhile.
@@ -450,14 +450,14 @@ impl Docker {
     ///
     /// # Errors
     /// The daemon does not answer, or its driver refuses.
-    pub(crate) async fn create_network(&self, name: &str, driver: &str, subnet: Cidr) -> Result<String, DockerError> {
+    pub async fn create_network(&self, name: &str, driver: &str, subnet: Cidr) -> Result<String, DockerError> {
         let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
         let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
         self.create_network_from(&network).await
     }
 
     /// Creates a network from its description in Docker's API, and returns its id.
-    pub(crate) async fn create_network_from(&self, network: &serde_json::Value) -> Result<String, DockerError> {
+    pub async fn create_network_from(&self, network: &serde_json::Value) -> Result<String, DockerError> {
         let created: Network = self.post("/networks/create").json(network).read().await?;
         Ok(created.id)
     }
@@ -627,7 +627,7 @@ impl Docker {
     ///
     /// # Errors
     /// The daemon does not answer, or there is no such container.
-    pub(crate) async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
+    pub async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
         let found: ContainerDetails = self.details(name).read().await?;
         if found.hosts_path.is_empty() {
             return Err(DockerError::Incomplete { name: name.to_owned(), field: "path of /etc/hosts" });
@@ -644,7 +644,7 @@ impl Docker {
     }
 
     /// Returns the host path of a container's `resolv.conf`, and the servers that it was given with `--dns`.
-    pub(crate) async fn dns_settings(&self, name: &str) -> Result<(PathBuf, Vec<String>), DockerError> {
+    pub async fn dns_settings(&self, name: &str) -> Result<(PathBuf, Vec<String>), DockerError> {
         let found: ContainerDetails = self.details(name).read().await?;
         Ok((found.resolv_conf_path, found.host_config.dns))
     }
@@ -791,7 +791,7 @@ fn health(status: &str) -> Option<String> {
 }
 
 /// Converts Docker's details of a container. `name` is used in errors only.
-pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerContainer, DockerError> {
+pub fn container(name: &str, found: ContainerDetails) -> Result<DockerContainer, DockerError> {
     let missing = |field| DockerError::Incomplete { name: name.to_owned(), field };
     if found.id.is_empty() {
         return Err(missing("id"));
@@ -849,7 +849,7 @@ const EVENTS: &[&str] = &[
     "health_status",
 ];
 /// The error when the event stream ends.
-pub(crate) const EVENT_STREAM_ENDED: &str = "Docker's event stream ended";
+pub const EVENT_STREAM_ENDED: &str = "Docker's event stream ended";
 /// The timeout of `GET /_ping`, which an open daemon answers at once.
 const DOCKER_PING_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
@@ -858,15 +858,17 @@ const DOCKER_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running container's interface to one of Docker's networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RunningEndpoint {
+pub struct RunningEndpoint {
     /// Docker's id of the endpoint.
-    pub(crate) id: String,
+    pub id: String,
     /// The container's name.
-    pub(crate) container: String,
+    pub container: String,
     /// The path of the container's network namespace.
-    pub(crate) sandbox: String,
-    pub(crate) mac: MacAddr,
-    pub(crate) addresses: Vec<Cidr>,
+    pub sandbox: String,
+    /// The MAC address of the container's interface.
+    pub mac: MacAddr,
+    /// The addresses of that interface.
+    pub addresses: Vec<Cidr>,
 }
 
 /// The timeout for creating a plugin: Docker unpacks and compresses tens of megabytes, maybe on a small, busy host.
@@ -887,12 +889,12 @@ const WRAPPED_ERROR_SEPARATOR: &str = ": ";
 /// The prefix of Go's zero timestamp, which Docker reports for something that has never happened.
 const ZERO_TIMESTAMP_PREFIX: &str = "0001-01-01";
 /// The restart policies by which Docker starts a container again.
-pub(crate) const RESTARTING_POLICIES: [&str; 3] = ["always", "unless-stopped", "on-failure"];
+pub const RESTARTING_POLICIES: [&str; 3] = ["always", "unless-stopped", "on-failure"];
 
 impl DockerError {
     /// Returns whether Docker itself refused, and will again, as opposed to weft's plugin, which may be waiting for the
     /// router.
-    pub(crate) fn is_refusal(&self) -> bool {
+    pub fn is_refusal(&self) -> bool {
         let Self::Api(DaemonError::Refused { message, .. }) = self else {
             return false;
         };
@@ -965,13 +967,16 @@ impl ContainerSettings {
 
 /// The host path of a container's `/etc/hosts`, and the container's host name and domain.
 #[derive(Debug)]
-pub(crate) struct HostsFile {
-    pub(crate) path: PathBuf,
+pub struct HostsFile {
+    /// The file's path on the host.
+    pub path: PathBuf,
     /// True if the engine created the file, for this container or for the one whose network it shares. Otherwise
     /// somebody mounted it, and it may be the host's own.
-    pub(crate) is_own: bool,
-    pub(crate) hostname: String,
-    pub(crate) domain: String,
+    pub is_own: bool,
+    /// The container's host name.
+    pub hostname: String,
+    /// The container's domain, which may be empty.
+    pub domain: String,
 }
 
 /// Returns whether the path has the form in which Docker keeps any container's `/etc/hosts`: `.../containers/ID/hosts`.

@@ -1,6 +1,7 @@
 //! Docker's answers, with only the fields that weft reads.
 //!
 //! States and kinds are strings, so that one that a later Docker adds does not spoil a whole answer.
+#![allow(missing_docs, reason = "Docker's API describes the fields, each under the key that stands beside it")]
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,9 +15,9 @@ macro_rules! objects {
     ($($(#[$doc:meta])* struct $name:ident { $($field:ident: $type:ty = $key:literal,)+ })+) => {$(
         $(#[$doc])*
         #[derive(Debug, Default, Deserialize)]
-        pub(crate) struct $name {$(
+        pub struct $name {$(
             #[serde(rename = $key, default, deserialize_with = "or_default")]
-            pub(crate) $field: $type,
+            pub $field: $type,
         )+}
     )+};
 }
@@ -210,12 +211,12 @@ objects! {
 
 impl Network {
     /// Returns the driver that carries the network across hosts. For a bridge that weft joins, that is its IPAM driver.
-    pub(crate) fn carrier(&self) -> &str {
+    pub fn carrier(&self) -> &str {
         if self.driver == "bridge" && self.ipam.driver.ends_with("-bridge") { &self.ipam.driver } else { &self.driver }
     }
 
     /// Returns the network's subnets in the order of dockerd's `CreateNetwork` call: those of IPv4 first.
-    pub(crate) fn subnets(&self) -> Vec<Cidr> {
+    pub fn subnets(&self) -> Vec<Cidr> {
         let mut subnets: Vec<Cidr> =
             self.ipam.config.iter().filter_map(|config| config.subnet.as_deref()?.parse().ok()).collect();
         subnets.sort_by_key(|subnet| subnet.addr().is_ipv6());
@@ -224,8 +225,6 @@ impl Network {
 }
 
 /// Deserializes `null`, which Go writes for an empty list or map, as the default value.
-pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
+pub fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }

@@ -15,14 +15,14 @@ const ENDED_TASK_STATES: [&str; 6] = ["complete", "shutdown", "failed", "rejecte
 
 /// The subnets of some of a swarm's networks, and the addresses in use there.
 #[derive(Debug, Default)]
-pub(crate) struct SwarmAddresses {
+pub struct SwarmAddresses {
     subnets: Vec<Cidr>,
     used: BTreeSet<IpAddr>,
 }
 
 impl SwarmAddresses {
     /// Returns whether an address is in one of the subnets, and no task, service or network has it.
-    pub(crate) fn is_unused(&self, addr: IpAddr) -> bool {
+    pub fn is_unused(&self, addr: IpAddr) -> bool {
         self.subnets.iter().any(|subnet| subnet.contains(addr)) && !self.used.contains(&addr)
     }
 }
@@ -32,7 +32,7 @@ impl Docker {
     ///
     /// # Errors
     /// This node is no manager, or the swarm has no leader.
-    pub(crate) async fn swarm_addresses(&self, driver: impl Fn(&str) -> bool) -> Result<SwarmAddresses, DockerError> {
+    pub async fn swarm_addresses(&self, driver: impl Fn(&str) -> bool) -> Result<SwarmAddresses, DockerError> {
         // A container that was run on an attachable network has a task too, which is listed only on request.
         let runtimes = json!({ "runtime": ["", "container", "attachment"] });
         let tasks = format!("/tasks?filters={}", escape(&runtimes.to_string()));

@@ -20,32 +20,32 @@ use tokio::sync::mpsc;
 use crate::docker_client::Docker;
 
 /// The endpoint id of every fake container that is on a network.
-pub(crate) const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
+pub const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
 
 /// The state of the fake Docker daemon, and the source of its event stream.
 #[derive(Default)]
-pub(crate) struct Contents {
-    pub(crate) containers: BTreeMap<&'static str, Value>,
-    pub(crate) networks: Vec<Value>,
-    pub(crate) tasks: Vec<Value>,
-    pub(crate) services: Vec<Value>,
-    pub(crate) events: Option<mpsc::Receiver<Bytes>>,
+pub struct Contents {
+    pub containers: BTreeMap<&'static str, Value>,
+    pub networks: Vec<Value>,
+    pub tasks: Vec<Value>,
+    pub services: Vec<Value>,
+    pub events: Option<mpsc::Receiver<Bytes>>,
     /// The ids of the containers that the client network to start.
-    pub(crate) started: Vec<String>,
+    pub started: Vec<String>,
     /// True if starting a container fails with an error from weft.
-    pub(crate) refuse_start: bool,
+    pub refuse_start: bool,
     /// The error message with which creating a network fails, if it is to fail.
-    pub(crate) refuse_networks: Option<&'static str>,
+    pub refuse_networks: Option<&'static str>,
 }
 
-pub(crate) struct FakeDocker {
+pub struct FakeDocker {
     contents: Arc<Mutex<Contents>>,
     socket: PathBuf,
     _dir: TempDir,
 }
 
 impl FakeDocker {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         let contents = Arc::new(Mutex::new(Contents::default()));
         let version = json!({ "ApiVersion": "1.41", "MinAPIVersion": "1.12" });
         let routes = Router::new()
@@ -67,16 +67,16 @@ impl FakeDocker {
         Self { contents, socket, _dir: dir }
     }
 
-    pub(crate) async fn open(&self) -> Docker {
+    pub async fn open(&self) -> Docker {
         Docker::open_at(&self.socket).await.unwrap()
     }
 
-    pub(crate) fn contents(&self) -> MutexGuard<'_, Contents> {
+    pub fn contents(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock().unwrap()
     }
 
     /// Adds or replaces a container. It is on a Docker network unless `address` is empty.
-    pub(crate) fn put(&self, id: &'static str, name: &str, running: bool, address: &str) {
+    pub fn put(&self, id: &'static str, name: &str, running: bool, address: &str) {
         let end = json!({ "EndpointID": ENDPOINT, "IPAddress": address, "Aliases": ["www"] });
         let networks = if address.is_empty() { json!({}) } else { json!({ "n": end }) };
         let container = json!({
@@ -88,7 +88,7 @@ impl FakeDocker {
     }
 
     /// Sets the result of a container's health check.
-    pub(crate) fn set_health(&self, id: &str, health: &str) {
+    pub fn set_health(&self, id: &str, health: &str) {
         let mut contents = self.contents();
         let container = contents.containers.get_mut(id).unwrap();
         let shown = health.replace("starting", "health: starting");
@@ -96,7 +96,7 @@ impl FakeDocker {
         container["Inspected"] = json!({ "Health": { "Status": health } });
     }
 
-    pub(crate) fn remove(&self, id: &str) {
+    pub fn remove(&self, id: &str) {
         self.contents().containers.remove(id);
     }
 }

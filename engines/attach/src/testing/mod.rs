@@ -28,49 +28,50 @@ mod endpoints;
 mod namespaces;
 mod restart;
 
-pub(crate) use docker::{ENDPOINT, FakeDocker};
-pub(crate) use namespaces::{Netns, Sleeper, container, on_a_host, on_interface};
+pub use docker::{ENDPOINT, FakeDocker};
+pub use namespaces::{Netns, Sleeper, container, on_a_host, on_interface};
+pub use restart::Suspended;
 
 /// The state of the fake router, which tests inspect and change.
-pub(crate) struct RouterState {
-    pub(crate) held: BTreeMap<ContainerId, Vec<Cidr>>,
-    pub(crate) names: Vec<AddName>,
-    pub(crate) exposed: Vec<Cidr>,
-    pub(crate) bindings: Vec<Bind>,
-    pub(crate) labels: BTreeMap<ContainerId, BTreeMap<String, String>>,
-    pub(crate) network: Network,
+pub struct RouterState {
+    pub held: BTreeMap<ContainerId, Vec<Cidr>>,
+    pub names: Vec<AddName>,
+    pub exposed: Vec<Cidr>,
+    pub bindings: Vec<Bind>,
+    pub labels: BTreeMap<ContainerId, BTreeMap<String, String>>,
+    pub network: Network,
     /// The containers on networks other than the default one, and whether each uses multicast.
-    pub(crate) users: BTreeMap<(ContainerId, NetworkKey), bool>,
+    pub users: BTreeMap<(ContainerId, NetworkKey), bool>,
     /// The subnets for which a pool was requested.
-    pub(crate) pools: Vec<Cidr>,
+    pub pools: Vec<Cidr>,
     /// True if the router refuses to register names.
-    pub(crate) refuse_names: bool,
+    pub refuse_names: bool,
     /// True if the router refuses claims of particular addresses.
-    pub(crate) refuse_claims: bool,
+    pub refuse_claims: bool,
     /// True if the router refuses to bind MAC addresses.
-    pub(crate) refuse_bindings: bool,
+    pub refuse_bindings: bool,
     /// True if the router refuses to expose the host.
-    pub(crate) refuse_exposing: bool,
+    pub refuse_exposing: bool,
     /// True if the router has a lease; without one, an allocation never returns.
-    pub(crate) leased: bool,
+    pub leased: bool,
     /// The last report of an engine, and the answer to the next.
-    pub(crate) report: Sync,
-    pub(crate) synced: Synced,
+    pub report: Sync,
+    pub synced: Synced,
     suspended: restart::Suspended,
     next: u8,
 }
 
 /// A fake router that listens on a temporary socket.
-pub(crate) struct FakeRouter {
+pub struct FakeRouter {
     state: Shared,
-    pub(crate) client: Client,
+    pub client: Client,
     _dir: TempDir,
 }
 
 type Shared = Arc<Mutex<RouterState>>;
 
 impl FakeRouter {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         let state = RouterState {
             held: BTreeMap::new(),
             names: Vec::new(),
@@ -119,34 +120,34 @@ impl FakeRouter {
         Self { state, client: Client::new(socket), _dir: dir }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, RouterState> {
+    pub fn state(&self) -> MutexGuard<'_, RouterState> {
         self.state.lock().unwrap()
     }
 
     /// Returns every address that a container or the host holds.
-    pub(crate) fn held(&self) -> Vec<Cidr> {
+    pub fn held(&self) -> Vec<Cidr> {
         self.state().held.values().flatten().copied().collect()
     }
 
     /// Returns the addresses at which the host is exposed.
-    pub(crate) fn exposed(&self) -> Vec<Cidr> {
+    pub fn exposed(&self) -> Vec<Cidr> {
         self.state().exposed.clone()
     }
 
     /// Returns the MAC bindings of all container interfaces.
-    pub(crate) fn bindings(&self) -> Vec<Bind> {
+    pub fn bindings(&self) -> Vec<Bind> {
         self.state().bindings.clone()
     }
 
     /// Returns every name with its address, sorted because several are registered concurrently.
-    pub(crate) fn names(&self) -> Vec<(String, IpAddr)> {
+    pub fn names(&self) -> Vec<(String, IpAddr)> {
         let names: BTreeSet<_> = self.state().names.iter().map(|record| (record.name.clone(), record.addr)).collect();
         names.into_iter().collect()
     }
 }
 
 /// Returns the default network of the fake router.
-pub(crate) fn default_network() -> Network {
+pub fn default_network() -> Network {
     Network {
         key: NetworkKey::Default,
         number: 0,
@@ -162,7 +163,7 @@ pub(crate) fn default_network() -> Network {
     }
 }
 
-pub(crate) fn cidr(text: &str) -> Cidr {
+pub fn cidr(text: &str) -> Cidr {
     text.parse().unwrap()
 }
 

@@ -16,7 +16,7 @@ use crate::Target;
 /// Runs a test in a fresh namespace that stands for the host, with a bridge `weft` in it.
 ///
 /// Creating a namespace needs root, so the test must be ignored with the reason "needs root".
-pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
+pub fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
     run_boxed(Box::new(|| Box::pin(test())));
 }
 
@@ -39,15 +39,15 @@ fn run_boxed(test: Test<'_>) {
 }
 
 /// A test container: a network namespace that is reachable by a path.
-pub(crate) struct Netns {
-    pub(crate) ns: NetNs,
-    pub(crate) target: Target,
+pub struct Netns {
+    pub ns: NetNs,
+    pub target: Target,
     path: PathBuf,
     _dir: TempDir,
 }
 
 /// Creates a test container, which lasts until [`Netns::end`] is called or it is dropped.
-pub(crate) fn container() -> Netns {
+pub fn container() -> Netns {
     let ns = NetNs::create().unwrap();
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("c1");
@@ -58,27 +58,27 @@ pub(crate) fn container() -> Netns {
 
 impl Netns {
     /// Removes the namespace's path, as happens when a container stops.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         std::fs::remove_file(&self.path).unwrap();
     }
 }
 
 /// Returns the addresses of a container's weft interface; `None` if it has no such interface.
-pub(crate) async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
+pub async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
     let views = weft_linux::container::attach::inspect(ns, "ethwe").await.unwrap();
     let view = views.into_iter().next()?;
     Some(view.addresses)
 }
 
 /// A sleeping process in a given network namespace, which is killed on drop.
-pub(crate) struct Sleeper(std::process::Child);
+pub struct Sleeper(std::process::Child);
 
 impl Sleeper {
-    pub(crate) fn in_namespace(ns: &NetNs) -> Self {
+    pub fn in_namespace(ns: &NetNs) -> Self {
         Self(run_in(ns, || std::process::Command::new("sleep").arg("60").spawn()).unwrap().unwrap())
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.0.id()
     }
 }

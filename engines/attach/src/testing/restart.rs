@@ -15,7 +15,7 @@ use super::{RouterState, Shared};
 
 /// The attachments and names of stopped containers, stored until they have an interface again.
 #[derive(Default)]
-pub(crate) struct Suspended {
+pub struct Suspended {
     attachments: BTreeMap<ContainerId, Vec<Attachment>>,
     names: Vec<AddName>,
 }

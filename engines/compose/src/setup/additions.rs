@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use serde_json::{Value, json};
 use weft_api::routes::DEFAULT_SOCKET;
-use weft_daemon::docker::discovery::socket_beside;
+use weft_docker::discovery::socket_beside;
 
 use super::SetupComposeArgs;
 use super::project::Project;

@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn the_folder_of_release_0_5_0_is_selected_by_the_same_files() {
-        let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose/folder");
+        let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0.5.0/compose/folder");
         let recorded = Folder::of(&project);
         assert_eq!(recorded.recorded_names(), ["shop"]);
         for (path, lines) in recorded.leading_files() {

@@ -156,11 +156,8 @@ mod tests {
     #[test]
     fn the_lines_of_release_0_5_0_are_recognised_and_written_the_same() {
         for (form, recorded) in [
-            (Form::Folder, include_str!("../../../../../tests/released/0.5.0/compose/folder/compose.override.yaml")),
-            (
-                Form::SingleFile,
-                include_str!("../../../../../tests/released/0.5.0/compose/single/compose.override.yaml"),
-            ),
+            (Form::Folder, include_str!("../../../../tests/released/0.5.0/compose/folder/compose.override.yaml")),
+            (Form::SingleFile, include_str!("../../../../tests/released/0.5.0/compose/single/compose.override.yaml")),
         ] {
             assert_eq!(without_any(OVERRIDE, recorded.as_bytes()).unwrap(), b"");
             assert_eq!(with(b"", &lines_for(OVERRIDE, form)), recorded.as_bytes());

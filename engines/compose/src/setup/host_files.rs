@@ -19,7 +19,7 @@ use serde_json::Value;
 use weft_api::compose::{PLACEMENT_FILE, Placement};
 use weft_api::routes::DEFAULT_SOCKET;
 use weft_api::values::decoded;
-use weft_daemon::docker::compose::{ComposeFolder, HOST_VARIABLE, variable_of};
+use weft_docker::compose_folder::{ComposeFolder, HOST_VARIABLE, variable_of};
 
 use super::additions;
 use super::files::{self, Edit};
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn the_placement_of_release_0_5_0_is_read_whole_and_gives_the_same_files() {
         let recorded =
-            Folder::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose/folder"));
+            Folder::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0.5.0/compose/folder"));
         let placement = read(&recorded).unwrap();
         assert_eq!(Vec::from_iter(placement.hosts()), ["node01", "node02"]);
         let text = std::fs::read_to_string(record(&recorded)).unwrap();

@@ -22,6 +22,7 @@ mod surroundings;
 use anyhow::{anyhow, ensure};
 use clap::Args;
 use serde_json::json;
+use weft_terminal::caller::{Caller, CommandResult};
 
 use self::files::Edit;
 use self::folder::{FILE, Folder, Form};
@@ -31,8 +32,7 @@ use self::placement::Place;
 use self::plan::Plan;
 use self::project::{Network, Project};
 use self::surroundings::Surroundings;
-use crate::caller::{Caller, CommandResult};
-use crate::commands::compose;
+use crate::provider;
 
 /// The note that follows one about a `docker compose up` that will replace networks.
 const ADVICE_TO_RECREATE: &str = "add --force-recreate, and --profile for each profile that has containers: one that Compose does not recreate loses its names and links, or holds on to the old network";
@@ -65,7 +65,8 @@ struct Setup {
     edit: Edit,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> CommandResult {
+/// Writes or removes the files of the project in the working directory.
+pub async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> CommandResult {
     let hook = Hook::find()?;
     let mut setup =
         Setup { folder: Folder::of(&hook.project_directory), hook, form: Form::find()?, edit: Edit::default() };
@@ -109,7 +110,7 @@ impl Setup {
             "the project has no network of its own to put on weft: {}",
             project.limitations().join("; ")
         );
-        let surroundings = Surroundings::survey(&compose::router(&caller.client).await, &project).await?;
+        let surroundings = Surroundings::survey(&provider::router(&caller.client).await, &project).await?;
         ensure!(
             args.moves || !self.is_on_driver(&project, &surroundings)?,
             "the project {} is on weft's network driver, for which this command writes no files any more: add --move to move it to Docker's bridges, which restarts its containers at the next `docker compose up -d`",

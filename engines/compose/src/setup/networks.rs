@@ -9,8 +9,8 @@ use anyhow::Context;
 use saphyr::{LoadableYamlNode, Yaml};
 use weft_api::Cidr;
 use weft_api::values::decoded;
-use weft_desired::nft::Ip;
-use weft_engines::docker::driver::{BRIDGE_IPAM, FIXED_OPTION, MTU_OPTION, PROJECT_OPTION};
+use weft_docker::driver::{BRIDGE_IPAM, FIXED_OPTION, MTU_OPTION, PROJECT_OPTION};
+use weft_rules::nft::Ip;
 use weft_wire::NetworkKey;
 
 use super::folder::HEADING;

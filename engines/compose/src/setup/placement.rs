@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use weft_api::compose::{Hosts, Placement};
-use weft_daemon::docker::compose::is_in_host_names;
+use weft_docker::compose_folder::is_in_host_names;
+use weft_terminal::output::joined;
 
 use super::project::Project;
-use crate::output::joined;
 
 /// The most shared things that a message names.
 const MAX_NAMED: usize = 3;

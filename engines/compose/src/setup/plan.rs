@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use weft_api::compose::Placement;
+use weft_terminal::output::joined;
+use weft_terminal::table::{Table, or_dash};
 
 use super::additions;
 use super::placement::groups;
 use super::project::Project;
 use super::service::{Dependency, Service};
-use crate::commands::compose::{Condition, Wait};
-use crate::output::joined;
-use crate::table::{Table, or_dash};
+use crate::provider::{Condition, Wait};
 
 /// The name that stands for all hosts that the placement does not name. No host can have it.
 pub(super) const OTHER_HOSTS: &str = "+other";

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use weft_api::Cidr;
 use weft_api::compose::is_of_system;
-use weft_desired::nft::Ip;
-use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
+use weft_docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
+use weft_rules::nft::Ip;
 
 use super::folder::{NONE, SELECTOR, SERVICES_SELECTOR};
 use super::service::{Mount, Service};
@@ -40,7 +40,7 @@ pub(super) struct Project {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Network {
-    pub(super) name: String,
+    pub name: String,
     pub(super) external: bool,
     pub(super) driver_opts: BTreeMap<String, String>,
     driver: String,

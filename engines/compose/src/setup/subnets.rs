@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
-use weft_engines::docker::driver::{SUBNET_PREFIX, SUBNET_RANGES};
+use weft_docker::driver::{SUBNET_PREFIX, SUBNET_RANGES};
 
 /// Returns the subnets that a bridge of Docker's may get, in order. Docker refuses two bridges with one subnet, so each
 /// network starts at its own place.

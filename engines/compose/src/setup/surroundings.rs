@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_api::compose::{ComposeService, Hosts, Placement};
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, Client};
-use weft_engines::docker::driver::{BRIDGE_IPAM, DRIVER};
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
+use weft_docker::driver::{BRIDGE_IPAM, DRIVER};
 use weft_linux::Netlink;
+use weft_terminal::output::joined;
 
 use super::ADVICE_TO_RECREATE;
 use super::project::Project;
-use crate::output::joined;
 
 /// The facts outside a project's files on which its subnets and its placement depend.
 #[derive(Debug, Default)]

@@ -12,15 +12,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use weft_api::{Client, ContainerId};
+use weft_attach::calls::{add_name, remove_names};
+use weft_attach::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, endpoint_names_id};
+use weft_attach::names::of_container;
+use weft_attach::{AddressSpec, AttachError, AttachOptions, Container, IFNAME, Target, addresses_of, attach_found};
 use weft_linux::container::attach::inspect;
 
-use crate::attach::names::of_container;
-use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};
-use crate::calls::{add_name, remove_names};
-use crate::docker::driver::{adopt_endpoint, host_end};
-use crate::docker::runtime::files;
-use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, endpoint_names_id};
-use crate::{AddressSpec, Container, Target};
+use crate::driver::{adopt_endpoint, host_end};
+use crate::runtime::files;
 
 /// The time allowed for claiming the address that an adopted container already has.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(15);

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tracing::warn;
 use weft_api::{Cidr, Client, ContainerId};
+use weft_attach::docker_client::{ContainerSettings, Docker};
+use weft_attach::{ensure_ranges, obtain};
 
-use crate::attach::{ensure_ranges, obtain};
-use crate::docker::runtime::bundle::{addresses, wanted_cidr};
-use crate::docker::runtime::hosts;
-use crate::docker_client::{ContainerSettings, Docker};
+use crate::runtime::bundle::{addresses, wanted_cidr};
+use crate::runtime::hosts;
 
 /// The entry point that Weave Net's proxy gives a container; it waits for the interface.
 const PROGRAM: &str = "/w/w";

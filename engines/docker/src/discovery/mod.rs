@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Json;
 use axum::body::{Body, to_bytes};
@@ -35,12 +35,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 use weft_api::Client;
 use weft_api::discovery::Listing;
-use weft_engines::docker_client::Docker;
+use weft_attach::docker_client::Docker;
 
 use self::filters::Filters;
 pub use self::socket::{remove_sockets, socket_beside};
 use self::view::View;
-use crate::host::clock::now;
 
 /// The version of Docker's API that is announced. Clients of any version get the same answers.
 const API_VERSION: &str = "1.47";
@@ -207,8 +206,9 @@ impl Session {
             session.listing.changed().await.ok()?;
             let view = session.view().await.ok()?;
             let changes = view.changes_since(&seen).into_iter().filter(|(action, one)| filters.admit(one, action));
-            let lines: String =
-                changes.map(|(action, container)| view::event(&action, container, now().unix)).collect();
+            let lines: String = changes
+                .map(|(action, container)| view::event(&action, container, UNIX_EPOCH.elapsed().unwrap_or_default()))
+                .collect();
             Some((Ok::<_, Infallible>(lines), (session, view, filters)))
         });
         Ok(([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response())

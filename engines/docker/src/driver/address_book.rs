@@ -15,7 +15,7 @@ use weft_api::Cidr;
 use weft_linux::system::files::{self, Durability};
 
 use super::lock;
-use crate::read_json;
+use crate::files::read_json;
 
 /// The name of the book's file in the state directory. Its temporary files start with this name too.
 pub const ADDRESS_BOOK_FILE: &str = "docker-addresses.json";

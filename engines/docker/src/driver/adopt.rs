@@ -3,14 +3,14 @@
 
 use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{Cidr, Client};
+use weft_attach::HOST_PREFIX;
+use weft_attach::docker_client::RunningEndpoint;
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
 use super::holders::{new_holder, reserve};
 use super::link::VethPair;
 use super::{PluginError, network};
-use crate::attach::HOST_PREFIX;
-use crate::docker_client::RunningEndpoint;
 
 /// The prefix of Weave Net's host-side veth names. The rest of the name is the same as weft's.
 const WEAVE_HOST_PREFIX: &str = "vethwl";
@@ -51,10 +51,10 @@ pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_attach::testing::{ENDPOINT, FakeDocker, FakeRouter, cidr, on_a_host};
 
     use super::*;
-    use crate::docker::adopt::adopt;
-    use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, cidr, on_a_host};
+    use crate::adopt::adopt;
 
     const ID: &str = "4ca3a1b0d9f2";
 

@@ -27,7 +27,7 @@ use super::holders::{new_holder, owner, reserve, reserve_within};
 use super::pool::Pool;
 use super::reserved_addresses::{Held, InFlight};
 use super::{Plugin, PluginError, lock};
-use crate::docker::runtime::record::DockerNetwork;
+use crate::runtime::record::DockerNetwork;
 
 /// The part of a call's time limit that is left for reporting that no address could be allocated.
 const ALLOCATION_TIMEOUT_MARGIN: Duration = Duration::from_millis(250);

@@ -13,10 +13,10 @@ use anyhow::{Context, anyhow, bail};
 use tokio::time::timeout;
 use tracing::info;
 use weft_api::{CallError, Client};
+use weft_attach::docker_client::model::Network;
+use weft_attach::docker_client::{Docker, DockerError};
 
 use super::{DRIVER, gateway_bridge, is_our_driver};
-use crate::docker_client::model::Network;
-use crate::docker_client::{Docker, DockerError};
 
 /// The default name of the Docker network that weft creates.
 pub const DOCKER_NETWORK: &str = "weft";
@@ -165,9 +165,9 @@ async fn remove_from_docker(
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
+    use weft_attach::testing::{FakeDocker, FakeRouter};
 
     use super::*;
-    use crate::testing::{FakeDocker, FakeRouter};
 
     fn network(id: &str, driver: &str, subnet: &str) -> Value {
         let config = json!([{ "Subnet": subnet }]);

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::file_lease::FileLease;
 
-use crate::docker::runtime::record::Record;
-use crate::read_json;
+use crate::files::read_json;
+use crate::runtime::record::Record;
 
 /// A file that dockerd keeps open, relative to its data folder.
 const DATABASE: &str = "volumes/metadata.db";

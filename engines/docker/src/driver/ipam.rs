@@ -24,7 +24,7 @@ use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
 use super::reserved_addresses::Held;
 use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock, own_name};
-use crate::docker::runtime::record::DockerNetwork;
+use crate::runtime::record::DockerNetwork;
 
 /// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
 const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);

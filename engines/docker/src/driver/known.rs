@@ -9,14 +9,14 @@ use tracing::{info, warn};
 use weft_api::project::{HOST_NETWORK, ProjectNetwork, project_of};
 use weft_api::types::{self, JoinNetwork};
 use weft_api::{Cidr, Client, ContainerId};
+use weft_attach::docker_client::Docker;
+use weft_attach::docker_client::model::Network;
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
 use super::bridged::{key_of, subnet_ranges};
 use super::network_options::{NetworkOptions, PROJECT_OPTION, project_user, user};
 use super::{PluginError, Role, SUBNET_PREFIX, is_bridged, is_our_driver};
-use crate::docker_client::Docker;
-use crate::docker_client::model::Network;
 
 /// Registers the networks that the router lacks; returns the ids of all that Docker has.
 pub(super) async fn register_all(docker: &Docker, router: &Client) -> anyhow::Result<Vec<ContainerId>> {
@@ -108,9 +108,9 @@ fn read_options(network: &Network, default: &types::Network) -> Result<(NetworkO
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use weft_attach::testing::{FakeDocker, FakeRouter};
 
     use super::*;
-    use crate::testing::{FakeDocker, FakeRouter};
 
     #[tokio::test]
     async fn unknown_networks_are_registered_except_those_of_a_swarm() {

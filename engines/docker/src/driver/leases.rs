@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use weft_api::{Cidr, Client};
+use weft_attach::docker_client::Docker;
 use weft_linux::system::files::remove_if_present;
 
 use super::is_our_driver;
-use crate::docker_client::Docker;
 
 /// The start of the name of each file. The address follows.
 const PREFIX: &str = "weft-lease-";

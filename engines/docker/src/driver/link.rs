@@ -12,6 +12,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use tokio::task::spawn_blocking;
 use weft_api::Cidr;
+use weft_attach::HOST_PREFIX;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
 use weft_linux::container::sandboxes::SandboxAlias;
 use weft_linux::sockets::packet::PacketSender;
@@ -21,7 +22,6 @@ use weft_wire::MacAddr;
 use weft_wire::resolution::announcement;
 
 use super::{PluginError, Role};
-use crate::attach::HOST_PREFIX;
 
 /// The name prefix of the container's end of a veth pair while it is still in the host's namespace.
 const GUEST_PREFIX: &str = "weftpg";

@@ -50,14 +50,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use thiserror::Error;
-use tokio::time::timeout;
-use weft_api::{CallError, Client};
-use weft_linux::NetlinkError;
-
-use crate::calls::hint;
-use crate::docker_client::model::Network;
-
 use address_book::BookFile;
 pub use address_book::{ADDRESS_BOOK_FILE, former_addresses};
 pub(crate) use adopt::adopt_endpoint;
@@ -77,9 +69,15 @@ pub(crate) use reserved_addresses::addresses_in_use;
 pub(crate) use restoration::Containers;
 pub use swarm::Role;
 pub use tenure::{EXIT_TIMEOUT, Tenure};
+use thiserror::Error;
+use tokio::time::timeout;
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
 pub(crate) use upkeep::{Upkeep, needed};
+use weft_api::{CallError, Client};
+use weft_attach::calls::hint;
+use weft_attach::docker_client::model::Network;
+use weft_linux::NetlinkError;
 
 /// The time limit for each of dockerd's calls to the plugin.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

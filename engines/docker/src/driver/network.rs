@@ -11,6 +11,7 @@ use tracing::{debug, info, warn};
 use weft_api::endpoint::{Attach, Detach, Interface, Owner};
 use weft_api::types::{JoinNetwork, UsedNetwork};
 use weft_api::{CallError, Cidr, ContainerId};
+use weft_attach::{IFNAME, addresses_of, is_ifname};
 use weft_linux::container::attach::{InterfaceView, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
@@ -21,7 +22,6 @@ use super::network_options::{NetworkOptions, project_user, user, warn_of_ignored
 use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
 use super::{Plugin, PluginError, Role, gateway_bridge, own_name};
-use crate::attach::{IFNAME, addresses_of, is_ifname};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
 const MULTICAST_SUBNET: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);

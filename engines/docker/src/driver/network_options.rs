@@ -142,8 +142,9 @@ pub(super) fn project_user(network: &str) -> Result<ContainerId, PluginError> {
 
 #[cfg(test)]
 mod tests {
+    use weft_attach::testing::default_network;
+
     use super::*;
-    use crate::testing::default_network;
 
     fn read(options: &[(&str, &str)]) -> Result<NetworkOptions, PluginError> {
         NetworkOptions::read(options.iter().copied())

@@ -12,7 +12,7 @@ use tracing::debug;
 use weft_linux::system::files;
 
 use super::dockerd::Dockerd;
-use crate::docker::runtime::files::{MAX_FILE_SIZE, rewrite};
+use crate::runtime::files::{MAX_FILE_SIZE, rewrite};
 
 /// The greatest age of a file that dockerd has written for the container that is starting.
 const MAX_FILE_AGE: Duration = Duration::from_secs(30);

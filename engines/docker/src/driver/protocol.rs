@@ -6,8 +6,7 @@
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
-
-use crate::docker_client::model::or_default;
+use weft_attach::docker_client::model::or_default;
 
 /// The options of a request, as an arbitrary JSON object.
 pub(crate) type Options = Map<String, Value>;

@@ -18,13 +18,13 @@ use tokio::time::timeout;
 use tracing::info;
 use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{CallError, Client, ContainerId};
+use weft_attach::docker_client::Docker;
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports;
 
 use super::holders::reserve;
 use super::link::addresses_of_ports;
 use super::{Leases, Plugin, PluginError, lock};
-use crate::docker_client::Docker;
 
 /// The time for which an address without a lease counts as used. dockerd creates its interface far sooner.
 const UNLEASED_LIFETIME: Duration = Duration::from_secs(30);

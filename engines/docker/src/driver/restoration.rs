@@ -12,11 +12,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 use weft_api::container_fault::{ContainerFault, Setting};
+use weft_attach::docker_client::{Docker, Endpoint, ListedContainer};
 
 use super::address_book::{BookFile, Entry};
 use super::dockerd::Dockerd;
 use super::{Plugin, lock, own_name};
-use crate::docker_client::{Docker, Endpoint, ListedContainer};
 
 /// The time after which a container is checked again, though nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);

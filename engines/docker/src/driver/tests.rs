@@ -9,12 +9,12 @@ use tokio::net::UnixListener;
 use tokio::time::timeout;
 use weft_api::endpoint::Owner;
 use weft_api::{Cidr, ContainerId};
+use weft_attach::testing::{FakeRouter, cidr, on_a_host};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
 use super::reserved_addresses::DockerStatus;
 use super::*;
-use crate::testing::{FakeRouter, cidr, on_a_host};
 
 const NETWORK: &str = "e4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd";
 const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";

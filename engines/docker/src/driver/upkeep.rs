@@ -14,13 +14,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::{Client, ContainerId};
+use weft_attach::docker_client::{Docker, DockerError};
 
 use super::choice::Candidate;
 use super::docker_network::{is_transient, reconcile_network};
 use super::released::ReleasedAddresses;
 use super::reserved_addresses::{DockerStatus, STARTING_SILENCE};
 use super::{Containers, Leases, Plugin, is_our_driver, known, lock};
-use crate::docker_client::{Docker, DockerError};
 
 /// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
 pub const READY: &str = "Weft.Ready";

@@ -24,16 +24,16 @@ use tokio::net::{TcpSocket, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::debug;
-use weft_desired::tables::docker_queries::{DOCKER_RESOLVER, FORWARDER};
 use weft_dns::docker::Origin;
 use weft_dns::forwarding::{Outcome, Question, denial, reply_with, with_name};
 use weft_dns::{Domain, Transport, servfail_reply};
-use weft_engines::docker::watch::{LocalClient, LocalNames};
 use weft_linux::container::sandboxes::Sandbox;
 use weft_linux::net::netns::{NetNs, run_in};
+use weft_queries::exchange::{by_connection, by_datagram};
+use weft_queries::plugin;
+use weft_rules::tables::docker_queries::{DOCKER_RESOLVER, FORWARDER};
 
-use crate::resolver::plugin;
-use crate::resolver::upstream::exchange::{by_connection, by_datagram};
+use crate::watch::{LocalClient, LocalNames};
 
 /// weft's resolver, and the domain of its names.
 #[derive(Debug, Clone)]

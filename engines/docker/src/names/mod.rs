@@ -21,24 +21,23 @@ mod choice;
 mod serving;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 use weft_api::Client;
-use weft_engines::attach::HOST_PREFIX;
-use weft_engines::docker::watch::LocalNames;
+use weft_attach::HOST_PREFIX;
 use weft_linux::container::docker_queries::{EarlyRedirects, Redirect};
 use weft_linux::container::sandboxes::{Sandbox, Sandboxes};
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::{executor, priority};
 
 use self::choice::{Container, Zone};
+use crate::watch::LocalNames;
 
 /// A handle to the thread that forwards containers' DNS queries.
 #[derive(Debug)]

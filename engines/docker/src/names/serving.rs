@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 use weft_dns::Transport;
 use weft_linux::sockets::udp::set_receive_buffer;
+use weft_queries::QUERY_BUFFER_SIZE;
+use weft_queries::tcp::{read_message, write_message};
 
 use super::choice::Container;
-use crate::resolver::QUERY_BUFFER_SIZE;
-use crate::resolver::tcp::{read_message, write_message};
 
 /// Serves the sockets for ever, unless they cannot be registered.
 pub(super) async fn serve(

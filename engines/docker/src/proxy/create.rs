@@ -12,15 +12,15 @@ use hyper::{Request, Response, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_api::ContainerId;
 use weft_api::types::Network;
+use weft_attach::docker_client::model;
 use weft_linux::net::resolv_conf::search_domains;
 
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
-use crate::docker::driver::is_our_driver;
-use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, opts_out, wanted_cidr};
-use crate::docker::runtime::resolv_conf;
-use crate::docker_client::model;
-use crate::take_object;
+use crate::driver::is_our_driver;
+use crate::files::take_object;
+use crate::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, opts_out, wanted_cidr};
+use crate::runtime::resolv_conf;
 
 impl Proxy {
     pub(super) async fn create(&self, request: Request<Incoming>) -> Result<Response<Body>, ProxyError> {
@@ -48,7 +48,7 @@ impl Proxy {
         self.apply_options(&mut container, parts.uri.query(), &network);
 
         if !caller_chose_runtime {
-            let default = self.daemon.default_runtime().await?;
+            let default = self.daemon.info().await?.default_runtime;
             if !is_runc(&default) {
                 let warning = format!(
                     "weft: this container keeps Docker's default runtime {default:?}, and is attached a moment after its first process started. A sandbox with its own network stack does not see that interface or weft's resolver: -e WEFT_CIDR=none leaves weft out, and --runtime=weft takes runc in place of {default:?}"

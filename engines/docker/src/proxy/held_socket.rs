@@ -10,7 +10,7 @@ use tokio::net::UnixListener;
 use weft_linux::system::files;
 
 use super::own_socket;
-use crate::io_error_context;
+use crate::files::io_error_context;
 
 /// The file of a listening unix socket that this process created. Dropping this value deletes the file.
 #[derive(Debug)]

@@ -1,43 +1,17 @@
-//! Queries dockerd's `/info` for its runtimes and its data directory.
+//! Asks dockerd about weft's runtime.
 
-use std::path::PathBuf;
-
-use hyper::Method;
+use weft_attach::docker_client::{Daemon, DaemonError};
 
 use super::RUNTIME;
-use crate::docker_client::model::Info;
-use crate::docker_client::{Daemon, DaemonError};
 
-impl Daemon {
-    /// Returns whether dockerd knows weft's runtime.
-    pub async fn knows_runtime(&self) -> Result<bool, DaemonError> {
-        Ok(self.info().await?.runtimes.contains_key(RUNTIME))
-    }
+/// Returns whether dockerd knows weft's runtime.
+pub async fn knows_runtime(daemon: &Daemon) -> Result<bool, DaemonError> {
+    Ok(daemon.info().await?.runtimes.contains_key(RUNTIME))
+}
 
-    /// Returns whether weft's runtime is dockerd's default runtime.
-    pub async fn has_runtime_as_default(&self) -> Result<bool, DaemonError> {
-        Ok(self.default_runtime().await? == RUNTIME)
-    }
-
-    /// Returns the name of dockerd's default runtime.
-    pub(super) async fn default_runtime(&self) -> Result<String, DaemonError> {
-        Ok(self.info().await?.default_runtime)
-    }
-
-    /// Returns dockerd's data directory, if it reports one.
-    pub(crate) async fn root(&self) -> Result<Option<PathBuf>, DaemonError> {
-        Ok(self.info().await?.root)
-    }
-
-    async fn info(&self) -> Result<Info, DaemonError> {
-        match self.call(Method::GET, "/info").read().await {
-            // This error comes from weft's proxy, and says why the proxy cannot reach dockerd.
-            Err(DaemonError::Refused { message, .. }) if message.starts_with("weft: ") => {
-                Err(DaemonError::Failed(message.trim_start_matches("weft: ").to_owned()))
-            }
-            answer => answer,
-        }
-    }
+/// Returns whether weft's runtime is dockerd's default runtime.
+pub async fn has_runtime_as_default(daemon: &Daemon) -> Result<bool, DaemonError> {
+    Ok(daemon.info().await?.default_runtime == RUNTIME)
 }
 
 #[cfg(test)]
@@ -65,7 +39,7 @@ mod tests {
             stream
         };
         let daemon = Daemon::from(socket.as_path());
-        let (answer, _stream) = tokio::join!(daemon.has_runtime_as_default(), docker);
+        let (answer, _stream) = tokio::join!(has_runtime_as_default(&daemon), docker);
         assert!(answer.unwrap());
     }
 }

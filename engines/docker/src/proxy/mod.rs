@@ -16,7 +16,7 @@
 
 mod create;
 pub mod held_socket;
-mod info;
+pub mod info;
 mod listener;
 mod opening;
 mod options;
@@ -29,12 +29,16 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use held_socket::{HeldSocket, Loss};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use listener::Stream;
+pub use listener::{Endpoint, Listener, TlsFiles};
+pub use options::{CreateOptions, HostNames};
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -42,13 +46,8 @@ use tokio::net::UnixListener;
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 use weft_api::{CallError, Client, routes};
-
-use crate::docker_client::{Body, full};
-pub use crate::docker_client::{Daemon, DaemonError};
-use held_socket::{HeldSocket, Loss};
-use listener::Stream;
-pub use listener::{Endpoint, Listener, TlsFiles};
-pub use options::{CreateOptions, HostNames};
+use weft_attach::docker_client::{Body, full};
+pub use weft_attach::docker_client::{Daemon, DaemonError};
 
 /// The reason why the proxy failed a request.
 #[derive(Debug, Error)]

@@ -16,7 +16,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt};
 use weft_linux::system::files::remove_if_present;
 
-use crate::{io_error_context, with_name_suffix};
+use crate::files::{io_error_context, with_name_suffix};
 
 /// Clears the path for a new socket by deleting the existing one, if it is weft's. The caller must ensure that no other
 /// weft process still uses it.

@@ -23,7 +23,7 @@ use weft_linux::system::files::{try_lock, try_lock_shared};
 
 use super::held_socket::HeldSocket;
 use super::own_socket;
-use crate::io_error_context;
+use crate::files::io_error_context;
 
 /// The proxy's socket together with its lock. Dropping this value deletes the socket and releases the lock.
 #[derive(Debug)]

@@ -5,16 +5,15 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use tracing::{debug, warn};
+use weft_attach::docker_client::model::ContainerDetails;
+use weft_attach::docker_client::{self, DaemonError};
+use weft_attach::{AttachOptions, Container, Target, attach_found};
 use weft_linux::net::netns::NetNs;
 
 use super::create::ATTACH_LABEL;
 use super::{Body, Proxy, ProxyError};
-use crate::attach::{AttachOptions, attach_found};
-use crate::docker::runtime::address_timeout;
-use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network};
-use crate::docker_client::model::ContainerDetails;
-use crate::docker_client::{self, DaemonError};
-use crate::{Container, Target};
+use crate::runtime::address_timeout;
+use crate::runtime::bundle::{NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network};
 
 impl Proxy {
     pub(super) async fn start(&self, request: Request<Incoming>, name: &str) -> Result<Response<Body>, ProxyError> {

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
+use weft_attach::testing::FakeRouter;
 
 use super::*;
-use crate::testing::FakeRouter;
 
 /// The requests that the fake daemon received, each as head and body.
 type RequestLog = Arc<Mutex<Vec<(String, String)>>>;

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use weft_api::types::Network;
 use weft_api::{CallError, Client, ContainerId};
+use weft_attach::docker_client::{Docker, is_generated_name};
+use weft_attach::{AttachOptions, Container, DockerNames, Target, attach_found, has_plugin_interface};
 use weft_linux::net::netns::NetNs;
 
 use super::bundle::{Bundle, addresses, network};
@@ -18,10 +20,7 @@ use super::files::{self, HOSTS, RESOLV_CONF};
 use super::hosts::with_own_name;
 use super::record::{DockerNetwork, Record};
 use super::resolv_conf::with_resolver;
-use crate::attach::{AttachOptions, attach_found, has_plugin_interface};
-use crate::docker::driver::is_our_driver;
-use crate::docker_client::{Docker, is_generated_name};
-use crate::{Container, DockerNames, Target};
+use crate::driver::is_our_driver;
 
 /// Returns the failed call to the router that caused an error, if there is one.
 pub(super) fn failed_call(error: &anyhow::Error) -> Option<&CallError> {

@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use weft_api::values::{listed, unquoted};
+use weft_attach::{AddressSpec, ParseAddressError};
 use weft_linux::system::files::{self, Durability};
 use weft_wire::NetworkKey;
 
-use crate::{AddressSpec, ParseAddressError, io_error_context, take_object};
+use crate::files::{io_error_context, take_object};
 
 /// The `config.json` of an OCI bundle.
 #[derive(Debug, Clone)]

@@ -16,13 +16,13 @@ use anyhow::{anyhow, bail};
 use weft_api::endpoint::Detach;
 use weft_api::values::one_line;
 use weft_api::{Client, ContainerId, routes};
+use weft_attach::calls::hint;
+use weft_attach::names::of_container;
 
 use super::attach_at_start::{State, attach_container, failed_call, is_absence};
 use super::bundle::{ATTACH, Bundle, FREE};
 use super::late;
 use super::record::Record;
-use crate::attach::names::of_container;
-use crate::calls::hint;
 
 /// Runs a hook. The arguments are the hook's name and, optionally, the path of the router's socket.
 pub fn run(arguments: &[OsString]) -> ExitCode {
@@ -106,11 +106,11 @@ mod tests {
 
     use serde_json::json;
     use weft_api::types::AddName;
+    use weft_attach::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
 
     use super::super::attach_at_start::rewrite_hosts_before_start;
     use super::super::files::{HOSTS, RESOLV_CONF};
     use super::*;
-    use crate::testing::{FakeRouter, Sleeper, cidr, container, on_a_host, on_interface};
 
     const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 

@@ -6,9 +6,9 @@
 use std::net::IpAddr;
 
 use anyhow::anyhow;
+use weft_attach::docker_client::Docker;
 
 use super::files;
-use crate::docker_client::Docker;
 
 /// Edits a running container's `/etc/hosts`: maps its own name to `addresses`, and adds the entries in `others`.
 /// Returns false, and changes nothing, if the user mounted the file.
@@ -82,8 +82,9 @@ pub(super) fn own_names(hostname: &str, domain: &str) -> Vec<String> {
 mod tests {
     use std::fs;
 
+    use weft_attach::testing::FakeDocker;
+
     use super::*;
-    use crate::testing::FakeDocker;
 
     fn with(text: &str) -> Option<String> {
         with_own_name(text, &own_names("hh.weft.local", ""), &["10.32.0.1".parse().unwrap()])

@@ -19,7 +19,7 @@ use weft_api::values::one_line;
 use weft_linux::system::files::{self, Durability};
 
 use super::attach_at_start::{State, attach_container, is_absence};
-use crate::{read_json, with_name_suffix};
+use crate::files::{read_json, with_name_suffix};
 
 /// The file that the hook writes for a container that is waiting for a router.
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -12,13 +12,14 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use weft_attach::DockerNames;
+use weft_attach::docker_client::model::{Config, EndpointSettings, HostConfig, State};
+use weft_attach::docker_client::{NameSources, RESTARTING_POLICIES, aliases_at};
 
 use super::bundle::Bundle;
 use super::files::{HOSTS, RESOLV_CONF};
 use super::hosts::own_names;
-use crate::docker_client::model::{Config, EndpointSettings, HostConfig, State};
-use crate::docker_client::{NameSources, RESTARTING_POLICIES, aliases_at};
-use crate::{DockerNames, read_json};
+use crate::files::read_json;
 
 /// A container's settings, read from dockerd's files.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use weft_linux::system::files::{self, Durability};
 
 use super::Setup;
-use crate::{io_error_context, with_name_suffix};
+use crate::files::{io_error_context, with_name_suffix};
 
 /// The suffix of the backup copy that each change of dockerd's configuration leaves.
 pub(super) const BACKUP_SUFFIX: &str = ".before-weft";

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use weft_linux::system::files::remove_if_present;
 
 use super::file::File;
-use crate::{io_error_context, with_name_suffix};
+use crate::files::{io_error_context, with_name_suffix};
 
 const SUFFIX: &str = ".weft-original";
 

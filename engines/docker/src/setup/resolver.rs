@@ -15,8 +15,8 @@ use serde_json::{Map, Value, json};
 use weft_linux::net::resolv_conf::{name_servers, search_domains};
 use weft_linux::system::files::{self, remove_if_present};
 
-use crate::docker::runtime::resolv_conf;
-use crate::{io_error_context, read_json, with_name_suffix};
+use crate::files::{io_error_context, read_json, with_name_suffix};
+use crate::runtime::resolv_conf;
 
 /// weft's resolver, with the fallback servers and search domains that containers get along with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

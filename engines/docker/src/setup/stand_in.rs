@@ -11,9 +11,9 @@ use weft_linux::system::files;
 
 use super::RUNTIMES_KEY;
 use super::file::File;
-use crate::docker::proxy::RUNTIME;
-use crate::docker::runtime::NAME;
-use crate::io_error_context;
+use crate::files::io_error_context;
+use crate::proxy::RUNTIME;
+use crate::runtime::NAME;
 
 /// Returns the path at which dockerd runs weft's runtime: the one in its configuration, or else beside the program.
 pub fn runtime_path(config: &Path, program: &Path) -> PathBuf {

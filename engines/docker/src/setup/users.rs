@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::file::settings;
-use crate::docker::proxy::{Daemon, RUNTIME};
-use crate::read_json;
+use crate::files::read_json;
+use crate::proxy::{Daemon, RUNTIME};
 
 /// Returns the names of all containers with weft's runtime, running or not. `config` is dockerd's configuration, which
 /// may name its data directory.
 pub async fn users_of_runtime(config: &Path, daemon: &Daemon) -> Vec<String> {
-    let reported = daemon.root().await.ok().flatten();
+    let reported = daemon.info().await.ok().and_then(|info| info.root);
     let root = reported.or_else(|| settings(config)["data-root"].as_str().map(PathBuf::from));
     users_in(&root.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_ROOT)))
 }

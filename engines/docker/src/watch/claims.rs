@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::project::{CLAIM_ADDRESS, Claim};
 use weft_api::{CallError, Client, ContainerId};
+use weft_attach::calls::{add_name, remove_names};
+use weft_attach::docker_client::ListedContainer;
+use weft_attach::names::claims;
 
 use super::inventory::Inventory;
-use crate::attach::names::claims;
-use crate::calls::{add_name, remove_names};
-use crate::docker_client::ListedContainer;
 
 /// Reconciles the registered claims with Docker's containers.
 pub(super) async fn reconcile(

@@ -7,9 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use tracing::debug;
 use weft_api::Client;
 use weft_api::discovery::{Container, Report, SOCKET};
+use weft_attach::docker_client::ListedContainer;
 
 use super::inventory::Inventory;
-use crate::docker_client::ListedContainer;
 
 /// The containers that the router has, by id; `None` if that is not known.
 #[derive(Debug, Default)]

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 use weft_api::Client;
+use weft_attach::docker_client::{Docker, DockerError};
 use weft_wire::Backoff;
 
-use crate::docker::driver::Upkeep;
-use crate::docker_client::{Docker, DockerError};
+use crate::driver::Upkeep;
 
 /// The interval between checks for containers that Docker failed to start.
 const FAILED_START_CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_attach::DockerNames;
+use weft_attach::docker_client::model::Network;
+use weft_attach::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
 use weft_linux::container::docker_ports::DockerPort;
 
-use crate::DockerNames;
-use crate::docker::driver::{Containers, PROJECT_OPTION, host_end, is_bridged};
-use crate::docker_client::model::Network;
-use crate::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
+use crate::driver::{Containers, PROJECT_OPTION, host_end, is_bridged};
 
 /// A cache of Docker's descriptions. A container is inspected again when its entry in Docker's list changes.
 #[derive(Debug, Default)]

@@ -10,9 +10,9 @@ use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL};
 use weft_api::service::{HEALTH_LABEL, HEALTHY, NAME_LABEL, ONE_OFF, PAUSED_LABEL, STOPPING};
 use weft_api::{Client, ContainerId};
+use weft_attach::docker_client::DockerContainer;
 
 use super::inventory::Inventory;
-use crate::docker_client::DockerContainer;
 
 type Labels = BTreeMap<String, String>;
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use weft_api::Cidr;
 use weft_api::project::project_of;
+use weft_attach::docker_client::{DockerContainer, ListedContainer, Resolution};
 use weft_dns::docker::Endpoint;
 use weft_linux::container::sandboxes::SandboxAlias;
 
 use super::inventory::Inventory;
-use crate::docker::driver::is_our_driver;
-use crate::docker_client::{DockerContainer, ListedContainer, Resolution};
+use crate::driver::is_our_driver;
 
 /// The containers on this host's user-defined networks, as of the last comparison with Docker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::{Client, ContainerId};
+use weft_attach::HOST_PREFIX;
+use weft_attach::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports;
 
 use super::driver::{Containers, Plugin, Upkeep, addresses_in_use, needed, register_endpoints};
-use crate::attach::HOST_PREFIX;
-use crate::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
 
 mod claims;
 mod discovery;

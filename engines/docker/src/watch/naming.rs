@@ -10,13 +10,13 @@ use tracing::warn;
 use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::project::project_of;
 use weft_api::{CallError, Client, ContainerId};
+use weft_attach::DockerNames;
+use weft_attach::calls::{add_name, remove_names};
+use weft_attach::docker_client::{DockerContainer, Endpoint, ListedContainer, endpoint_names_id};
+use weft_attach::names::{of_container, primary_name};
 use weft_dns::docker;
 
 use super::inventory::Inventory;
-use crate::DockerNames;
-use crate::attach::names::{of_container, primary_name};
-use crate::calls::{add_name, remove_names};
-use crate::docker_client::{DockerContainer, Endpoint, ListedContainer, endpoint_names_id};
 
 /// A DNS record as the router stores it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

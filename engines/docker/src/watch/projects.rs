@@ -11,11 +11,11 @@ use tokio::time::timeout;
 use tracing::debug;
 use weft_api::Client;
 use weft_api::compose::{ComposeService, PLACEMENT_FILE, Placement};
+use weft_attach::docker_client::compose::{PROJECT_LABEL, Replica};
+use weft_attach::docker_client::{Docker, Endpoint, ListedContainer};
 use weft_linux::system::files;
 
 use super::inventory::Inventory;
-use crate::docker_client::compose::{PROJECT_LABEL, Replica};
-use crate::docker_client::{Docker, Endpoint, ListedContainer};
 
 /// The interval at which the projects' files are read again.
 const FILES_INTERVAL: Duration = Duration::from_secs(10);

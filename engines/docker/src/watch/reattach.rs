@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use weft_api::restart::Attachments;
 use weft_api::{Cidr, Client, ContainerId};
-
-use crate::attach::find::{FindError, by_docker};
-use crate::attach::{AttachError, AttachOptions, attach_found};
-use crate::docker_client::{Docker, DockerError};
-use crate::{AddressSpec, Target};
+use weft_attach::docker_client::{Docker, DockerError};
+use weft_attach::find::{FindError, by_docker};
+use weft_attach::{AddressSpec, AttachError, AttachOptions, Target, attach_found};
 
 /// Attaches a container with the addresses that it holds. Succeeds if the container has exited meanwhile.
 pub(super) async fn attach_again(

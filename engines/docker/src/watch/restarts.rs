@@ -7,15 +7,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 use weft_api::{CallError, Client, ContainerId};
+use weft_attach::docker_client::Docker;
+use weft_attach::{AttachError, IFNAME, is_ifname};
 use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
 use weft_linux::container::ports::AliasedPorts;
 use weft_linux::net::netns::NetNs;
 
 use super::reattach::attach_again;
-use crate::attach::{AttachError, IFNAME, is_ifname};
-use crate::docker::adopt::waiting;
-use crate::docker_client::Docker;
+use crate::adopt::waiting;
 
 /// The time for which a failed attach of a restarted container is retried, for example while the router is replaced.
 const REATTACH_RETRY_PERIOD: Duration = Duration::from_secs(60);

@@ -5,16 +5,15 @@ use tokio::sync::mpsc;
 use weft_api::endpoint::Detach;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::AddName;
+use weft_attach::docker_client::ENDPOINT_PREFIX;
+use weft_attach::find::by_docker;
+use weft_attach::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container, on_a_host};
+use weft_attach::{AttachOptions, Target, attach_found};
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
 use super::*;
-use crate::Target;
-use crate::attach::find::by_docker;
-use crate::attach::{AttachOptions, attach_found};
-use crate::docker::driver::host_end;
-use crate::docker_client::ENDPOINT_PREFIX;
-use crate::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container, on_a_host};
+use crate::driver::host_end;
 
 const WEB: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 const DB: &str = "2f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
@@ -353,7 +352,7 @@ async fn a_container_that_failed_to_start_because_of_weft_is_retried_with_backof
         docker.contents().containers.insert(id, container);
     }
     let api = docker.open().await;
-    let plugin = Plugin::new(Client::new("/nonexistent"), crate::docker::driver::Role::Host);
+    let plugin = Plugin::new(Client::new("/nonexistent"), crate::driver::Role::Host);
     let upkeep = Upkeep { plugin: &plugin, docker_network: None };
     let mut tries = BTreeMap::new();
     docker.contents().refuse_start = true;

@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn every_code_is_documented_under_its_name_in_json() {
-        let manual = include_str!("../../../docs/reference/api.md");
+        let manual = include_str!("../../../../docs/reference/api.md");
         for code in Code::all() {
             assert_eq!(json!(code), json!(code.label()));
             assert!(manual.contains(&format!("`{code}`")), "{code}");

@@ -13,8 +13,8 @@ use rtnetlink::packet_route::link::{LinkFlags, LinkMessage};
 use tokio::task::spawn_blocking;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_desired::tables::docker_bridges::{DOCKER_PORT_PREFIX, TABLES};
-use weft_desired::tables::interlock::ADOPTED;
+use weft_rules::tables::docker_bridges::{DOCKER_PORT_PREFIX, TABLES};
+use weft_rules::tables::interlock::ADOPTED;
 use weft_wire::resolution::announcement;
 use weft_wire::{MacAddr, NetworkKey};
 

@@ -8,9 +8,9 @@ use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use weft_desired::nft::Table;
-use weft_desired::nft::protocol::UDP;
-use weft_desired::tables::docker_queries::{DOCKER_RESOLVER, TABLES, table};
+use weft_rules::nft::Table;
+use weft_rules::nft::protocol::UDP;
+use weft_rules::tables::docker_queries::{DOCKER_RESOLVER, TABLES, table};
 
 use crate::firewall::nftables::{self, TableWriter, conntrack};
 use crate::net::netns::{NetNs, run_in};

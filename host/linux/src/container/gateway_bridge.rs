@@ -12,8 +12,8 @@ use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::Cidr;
-pub use weft_desired::tables::gateway_bridge::{BRIDGE, Ipv6Limits};
-use weft_desired::tables::gateway_bridge::{GatewayBridge, SEPARATION};
+pub use weft_rules::tables::gateway_bridge::{BRIDGE, Ipv6Limits};
+use weft_rules::tables::gateway_bridge::{GatewayBridge, SEPARATION};
 
 use super::sandboxes::SandboxAlias;
 use crate::firewall::nftables::{self, Batches, TableWriter};

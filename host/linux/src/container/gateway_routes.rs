@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::Cidr;
-use weft_desired::gateway::replies;
+use weft_rules::gateway::replies;
 
 use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, source_of, table_of};
 use crate::net::netns::{EnterError, NetNs, with_netlink};

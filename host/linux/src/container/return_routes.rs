@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
-use weft_desired::nft::protocol::UDP;
-use weft_desired::service::ReturnRoute;
+use weft_rules::nft::protocol::UDP;
+use weft_rules::service::ReturnRoute;
 
 use super::gateway_routes::RoutesError;
 use crate::Netlink;

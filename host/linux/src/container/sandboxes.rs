@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
-use weft_desired::tables::docker_bridges::DOCKER_PORT_PREFIX;
+use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_wire::MacAddr;
 
 use crate::container::inside::namespace_behind;

@@ -12,7 +12,7 @@
 //! ```
 //! On an exposed host, routed traffic is accepted too: what containers send, the replies to it, and connections to
 //! published ports. Those rules stand after the operator's, so that they only override the chain's default. The
-//! exceptions are in [`weft_desired::tables::expose`].
+//! exceptions are in [`weft_rules::tables::expose`].
 //!
 //! An accept in one filter does not override a drop in another, so several rules may be needed. Docker, firewalld and
 //! operators flush chains they consider their own, so [`crate::reconcile`] checks the rules after every

@@ -1,6 +1,6 @@
 //! Writes and reads nftables over netlink.
 //!
-//! A [`TableWriter`] keeps one of weft's tables as a [`weft_desired::nft::Table`] describes it. Every function here
+//! A [`TableWriter`] keeps one of weft's tables as a [`weft_rules::nft::Table`] describes it. Every function here
 //! blocks, and concerns the network namespace of the calling thread.
 //!
 //! ```text
@@ -24,7 +24,7 @@ mod values;
 mod watch;
 mod writer;
 
-use weft_desired::nft::{Element, TableId};
+use weft_rules::nft::{Element, TableId};
 
 pub use error::Error;
 use socket::Socket;

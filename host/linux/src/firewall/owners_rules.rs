@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::{fs, io};
 
-use weft_desired::tables::gateway_bridge::BRIDGE;
+use weft_rules::tables::gateway_bridge::BRIDGE;
 
 use super::forward::{run, stdout_of};
 use super::nftables;

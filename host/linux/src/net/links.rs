@@ -12,7 +12,7 @@ use rtnetlink::packet_route::link::{
 };
 use rtnetlink::packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
-use weft_desired::tables::docker_bridges::DOCKER_PORT_PREFIX;
+use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_wire::MacAddr;
 
 use crate::net::netlink::{NetlinkResultExt, attribute, reply};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, warn};
-use weft_desired::{Applied, Part, ReconcileFault, Report, Subject, Versioned};
+use weft_rules::{Applied, Part, ReconcileFault, Report, Subject, Versioned};
 
 /// Keeps one part of the desired state in the kernel. It has a thread to itself, so it may block.
 pub(super) trait Reconcile {

@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
-use weft_desired::nft::Value;
-use weft_desired::tables::vxlan_guard::{self, SenderCheck, Variant};
-use weft_desired::{self as desired, Report, Versioned};
+use weft_rules::nft::Value;
+use weft_rules::tables::vxlan_guard::{self, SenderCheck, Variant};
+use weft_rules::{self as desired, Report, Versioned};
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
 use weft_wire::{Network, NetworkKey};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tracing::info;
-use weft_desired::nft::{Ip, Table};
-use weft_desired::tables::{expose, router_advertisements};
-use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
+use weft_rules::nft::{Ip, Table};
+use weft_rules::tables::{expose, router_advertisements};
+use weft_rules::{Exposed, HostFilter, HostPort, Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, error_for};
 use super::flows::TranslationChanged;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use weft_api::Cidr;
-use weft_desired::{HostFlows, Report, Tracker, Versioned};
+use weft_rules::{HostFlows, Report, Tracker, Versioned};
 
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tracing::debug;
 use weft_api::service::{Port, Protocol};
-use weft_desired::service::Service;
-use weft_desired::{Subject, Versioned};
+use weft_rules::service::Service;
+use weft_rules::{Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, error_for};
 use crate::container::inside::own_listeners;

@@ -41,9 +41,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 use weft_api::Cidr;
-use weft_desired::nft::TableId;
-use weft_desired::tables::{docker_bridges, expose, router_advertisements, vxlan_guard};
-use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
+use weft_rules::nft::TableId;
+use weft_rules::tables::{docker_bridges, expose, router_advertisements, vxlan_guard};
+use weft_rules::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::container::{docker_ports, netns_lookup};

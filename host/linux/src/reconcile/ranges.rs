@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_desired::Versioned;
+use weft_rules::Versioned;
 
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile};

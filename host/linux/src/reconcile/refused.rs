@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_desired::{ReconcileFault, Subject};
+use weft_rules::{ReconcileFault, Subject};
 
 use super::driver::error_for;
 use super::rules::Rules;

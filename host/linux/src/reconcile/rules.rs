@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use weft_desired::gateway::{self, Gateway};
-use weft_desired::nft::{Table, TableId};
-use weft_desired::policy::{self, Policy};
-use weft_desired::service::{self, Service};
-use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
+use weft_rules::gateway::{self, Gateway};
+use weft_rules::nft::{Table, TableId};
+use weft_rules::policy::{self, Policy};
+use weft_rules::service::{self, Service};
+use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
 /// The desired state from which one nftables table is built.
 pub(super) trait Rules: Clone {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
-use weft_desired::nft::Table;
-use weft_desired::tables::interlock;
-use weft_desired::{Versioned, policy, service};
+use weft_rules::nft::Table;
+use weft_rules::tables::interlock;
+use weft_rules::{Versioned, policy, service};
 
 use super::driver::{Outcome, Pace, Reconcile};
 use super::flows::TranslationChanged;

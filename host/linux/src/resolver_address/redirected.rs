@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use rtnetlink::packet_route::link::InfoKind;
 use tracing::debug;
-use weft_desired::nft::Ip;
-use weft_desired::tables::resolver::{REDIRECTED, redirected};
+use weft_rules::nft::Ip;
+use weft_rules::tables::resolver::{REDIRECTED, redirected};
 
 use super::table::ResolverTable;
 use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};

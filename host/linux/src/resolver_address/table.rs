@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
 use tracing::warn;
-use weft_desired::nft::{Table, TableId};
+use weft_rules::nft::{Table, TableId};
 
 use crate::firewall::nftables::{Error, TableWriter};
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv4Addr;
 
-use weft_desired::tables::resolver::{UNTRACKED, untracked};
+use weft_rules::tables::resolver::{UNTRACKED, untracked};
 
 use super::table::ResolverTable;
 

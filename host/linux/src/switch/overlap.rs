@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteNextHopAttribute, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
 use weft_api::Cidr;
-use weft_desired::tables::engine_bridges;
+use weft_rules::tables::engine_bridges;
 
 use super::docker_bridges;
 use crate::net::addresses::{MAIN_TABLE, destination_of, link_of, table_of};

@@ -11,7 +11,7 @@
 //! first and remove it last.
 //!
 //! The kernel listens on all host addresses regardless of the device's settings. So the device is up only while a
-//! guard ([`weft_desired::tables::vxlan_guard`]) protects the port.
+//! guard ([`weft_rules::tables::vxlan_guard`]) protects the port.
 //!
 //! Invariant: as for the bridge, every function is idempotent, and does not disturb traffic if the device is already
 //! configured correctly.

@@ -49,7 +49,7 @@ impl Write for Output {
 ///
 /// # Errors
 /// The contents cannot be copied; the file is left unchanged.
-pub(crate) fn rotate_if_long(file: &File, path: &Path) -> io::Result<()> {
+pub fn rotate_if_long(file: &File, path: &Path) -> io::Result<()> {
     if file.metadata()?.len() > MAX_LOG_FILE_SIZE {
         fs::copy(path, path.with_extension("log.1"))?;
         file.set_len(0)?;
@@ -58,7 +58,7 @@ pub(crate) fn rotate_if_long(file: &File, path: &Path) -> io::Result<()> {
 }
 
 /// Checks that a log file has room for the router's exit reason, which would be lost on a full disk.
-pub(crate) fn check_free_space(mut file: &File) -> io::Result<()> {
+pub fn check_free_space(mut file: &File) -> io::Result<()> {
     let len = file.metadata()?.len();
     let written = file.write_all(&[b'\n'; MAX_EXIT_REASON_LEN]);
     file.set_len(len).and(written)

@@ -69,14 +69,14 @@ pub fn error_priority() -> &'static str {
 }
 
 /// Returns the file that standard error writes to, with its metadata.
-pub(crate) fn stderr() -> io::Result<(File, Metadata)> {
+pub fn stderr() -> io::Result<(File, Metadata)> {
     let file = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     file.metadata().map(|metadata| (file, metadata))
 }
 
 /// Returns whether a file is systemd's journal stream. Children of a service inherit the variable but may write
 /// elsewhere.
-pub(crate) fn is_journal(file: &Metadata) -> bool {
+pub fn is_journal(file: &Metadata) -> bool {
     let number = format!("{}:{}", file.dev(), file.ino());
     env::var("JOURNAL_STREAM").is_ok_and(|journal| journal == number)
 }

@@ -5,7 +5,7 @@
 //!
 //! Untrusted senders can trigger log lines, so each call site is rate-limited per minute and long lines are truncated.
 
-pub(crate) mod file;
+pub mod file;
 mod format;
 mod setup;
 
@@ -24,8 +24,8 @@ use tracing_subscriber::fmt::MakeWriter;
 
 use self::format::Format;
 pub use self::format::error_priority;
-pub(crate) use self::format::{is_journal, stderr};
-pub(crate) use self::setup::{begin, begin_on_stderr, pass_format_on, set_level};
+pub use self::format::{is_journal, stderr};
+pub use self::setup::{begin, begin_on_stderr, pass_format_on, set_level};
 
 /// The most lines that may wait to be written. Further ones are dropped.
 const MAX_QUEUED_LINES: usize = 4096;
@@ -45,7 +45,7 @@ enum Entry {
 
 /// A handle to the logging thread.
 #[derive(Clone)]
-pub(crate) struct Log {
+pub struct Log {
     format: Format,
     entries: SyncSender<Entry>,
     dropped: Arc<AtomicU64>,
@@ -54,7 +54,7 @@ pub(crate) struct Log {
 }
 
 /// The writer for one log line.
-pub(crate) struct Line<'a> {
+pub struct Line<'a> {
     log: &'a Log,
     rate_limit: RateLimit,
     level: Level,
@@ -74,7 +74,7 @@ static LOG: OnceLock<Log> = OnceLock::new();
 impl Log {
     /// Starts this process's log. Its thread writes JSON or text lines to standard error, and rotates that if it is one
     /// of the files in `log_files`.
-    pub(crate) fn start(log_files: &[PathBuf], json: bool) -> io::Result<Self> {
+    pub fn start(log_files: &[PathBuf], json: bool) -> io::Result<Self> {
         let log = Self::to(file::Output::new(log_files), Format::of_stderr(json))?;
         Ok(LOG.get_or_init(|| log).clone())
     }
@@ -126,7 +126,7 @@ impl Log {
 }
 
 /// Waits briefly until all logged lines are written; call before the process exits.
-pub(crate) fn flush() {
+pub fn flush() {
     if let Some(log) = LOG.get() {
         log.drain();
     }

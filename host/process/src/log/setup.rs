@@ -23,7 +23,7 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 const FORMAT_VARIABLE: &str = "WEFT_LOG_FORMAT";
 
 /// Sends lines of this level and above to `writer` from now on.
-pub(crate) fn begin<W>(level: LogLevel, format: LogFormat, writer: W)
+pub fn begin<W>(level: LogLevel, format: LogFormat, writer: W)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
@@ -52,13 +52,13 @@ impl<'writer> FormatFields<'writer> for OneLine {
 }
 
 /// Starts logging to standard error in a child of the router, in the router's format.
-pub(crate) fn begin_on_stderr(level: LogLevel) {
+pub fn begin_on_stderr(level: LogLevel) {
     let format = env::var(FORMAT_VARIABLE).ok().and_then(|format| format.parse().ok());
     begin(level, format.unwrap_or(LogFormat::Text), io::stderr);
 }
 
 /// Makes a child process log in our format.
-pub(crate) fn pass_format_on(command: &mut Command) {
+pub fn pass_format_on(command: &mut Command) {
     if FORMAT.get() == Some(&LogFormat::Json) {
         command.env(FORMAT_VARIABLE, "json");
     }
@@ -68,7 +68,7 @@ pub(crate) fn pass_format_on(command: &mut Command) {
 ///
 /// # Errors
 /// This process has no log.
-pub(crate) fn set_level(level: LogLevel) -> Result<(), &'static str> {
+pub fn set_level(level: LogLevel) -> Result<(), &'static str> {
     let handle = FILTER.get().ok_or("this router does not log")?;
     let changed = handle.reload(filter(level));
     changed.map_err(|_| "this router does not log any more")

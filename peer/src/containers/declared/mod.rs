@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use weft_api::Cidr;
 use weft_api::service::{self as api, BALANCE_LABEL, NAME_LABEL, PORTS_LABEL, SUBNET_LABEL};
-use weft_desired::policy::{Container, Labels};
-use weft_desired::service::{Service, check};
+use weft_rules::policy::{Container, Labels};
+use weft_rules::service::{Service, check};
 use weft_wire::PeerName;
 
 use self::records::{MAX_DECLARED_SERVICES, Records};

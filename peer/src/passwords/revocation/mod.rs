@@ -272,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_revocation_of_release_0_5_0_is_read_whole_and_written_the_same() {
-        let recorded = include_bytes!("../../../../../tests/released/0.5.0/revocation.bin");
+        let recorded = include_bytes!("../../../../tests/released/0.5.0/revocation.bin");
         let text = recorded.strip_prefix(&*header(REVOCATION, 0)).unwrap();
         let revocation: Revocation = serde_json::from_slice(text).unwrap();
         let id = key_from_hex(&revocation.key).unwrap().id();

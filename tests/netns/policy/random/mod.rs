@@ -19,9 +19,9 @@ use serde_json::{Value, json};
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
 use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
-use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
 use weft_linux::firewall::nftables;
 use weft_linux::net::netns::{NetNs, run_in};
+use weft_rules::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
 
 use self::model::{ClusterPolicy, Endpoint, Generator, Pod, Policy, allows};
 
@@ -160,7 +160,7 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
             world.change_cluster(&mut generator);
         }
         let policies: Vec<_> =
-            world.manifests().map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap()).collect();
+            world.manifests().map(|manifest| weft_rules::policy::Policy::new(manifest).unwrap()).collect();
         let containers: Vec<_> = world
             .pods
             .iter()
@@ -375,7 +375,7 @@ mod timed {
             let container =
                 Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
             let rules = PolicyRules {
-                policies: vec![weft_desired::policy::Policy::new(manifest).unwrap().into()],
+                policies: vec![weft_rules::policy::Policy::new(manifest).unwrap().into()],
                 containers: vec![container.into()].into(),
                 ..PolicyRules::default()
             };

@@ -1,4 +1,4 @@
-//! The process that attaches a container, step by step as `crates/engines` does it.
+//! The process that attaches a container, step by step as `engines/attach` does it.
 
 use std::time::{Duration, Instant};
 

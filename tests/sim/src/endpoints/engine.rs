@@ -5,8 +5,8 @@ use std::time::Duration;
 use weft_api::ContainerId;
 use weft_api::endpoint::{Detach, Owner, Sync};
 use weft_api::types::AddName;
-use weft_desired::Report;
 use weft_peer::Input;
+use weft_rules::Report;
 
 use super::{Container, ContainerState, HOSTS, name};
 use crate::commands::Request;

@@ -14,10 +14,10 @@ use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
 use weft_api::manifest::AppliedManifests;
 use weft_api::roster::Change;
 use weft_api::survey::Survey;
-use weft_desired::manifest::Manifest;
-use weft_desired::{LinkNames, Report};
 use weft_gossip::Kind;
 use weft_peer::{Batch, Failure, Input, Now, Peer, Pending};
+use weft_rules::manifest::Manifest;
+use weft_rules::{LinkNames, Report};
 use weft_wire::NetworkKey;
 
 use crate::commands::Request;

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 use weft_api::endpoint::{AddressSpec, Attach};
 use weft_api::roster::Change;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL};
-use weft_desired::gateway::Gateway;
-use weft_desired::manifest::Manifest;
 use weft_gossip::Kind;
+use weft_rules::gateway::Gateway;
+use weft_rules::manifest::Manifest;
 use weft_wire::NetworkKey;
 
 use super::{Network, assert_says, document, policy};

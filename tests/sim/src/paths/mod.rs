@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_api::Cidr;
-use weft_desired::{InterfaceAddresses, Report};
 use weft_peer::Input;
 use weft_router::{PathStatus, Usage};
+use weft_rules::{InterfaceAddresses, Report};
 use weft_wire::PeerName;
 
 use crate::broken::Broken;

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_api::service::NAME_LABEL;
-use weft_desired::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
 use weft_router::frames::macs::table::Location;
+use weft_rules::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
 use weft_wire::ends::{PacketAddresses, PacketKind};
 use weft_wire::{Frame, MacAddr, Network};
 

@@ -18,8 +18,8 @@ use weft_api::endpoint::{AddressSpec, Attach, Interface, Names};
 use weft_api::policy::SetLabels;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL};
 use weft_api::trust::Invite;
-use weft_desired::gateway::Gateway;
-use weft_desired::policy::Policy;
+use weft_rules::gateway::Gateway;
+use weft_rules::policy::Policy;
 use weft_wire::{MacAddr, NetworkKey};
 
 use crate::broken::Broken;

@@ -1,8 +1,8 @@
 //! The chapters about the ranges of projects, of which each permanent host needs a share on the day that it is alone.
 
 use serde_json::json;
-use weft_desired::service::Service;
 use weft_ipam::Subnet;
+use weft_rules::service::Service;
 
 use super::{PERMANENT, Year};
 

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 use std::iter::from_fn;
 
 use serde_json::Value;
+use weft_terminal::output::joined;
 
 use super::TemplateError;
 use super::parse::{Block, BlockKind, Node, PathStart, Pipeline, Term};
-use crate::output::joined;
 
 /// Fills in the values of a report.
 pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateError> {

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use weft_api::Client;
 use weft_api::types::{AddPassword, RemovePassword};
 use weft_settings::password::read_password;
+use weft_terminal::caller::Caller;
 
-use crate::caller::Caller;
 use crate::commands::missed::MissedHosts;
 
 /// The interval at which the password file is read, and an unfinished rotation is continued.

@@ -7,10 +7,11 @@ use clap::{Args, Command, Parser};
 use serde_json::{Value, json};
 use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod};
 use weft_settings::{Layers, Settings};
+use weft_terminal::flags;
 
+use crate::LaunchArgs;
 use crate::commands::policy::documents;
 use crate::commands::setup::{SetupArgs, SetupCommand};
-use crate::{LaunchArgs, flags};
 
 const MANIFEST: &str = include_str!("../../../../../dist/kubernetes.yaml");
 

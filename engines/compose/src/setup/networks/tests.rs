@@ -63,7 +63,7 @@ fn the_mtu_is_the_lower_of_wefts_and_the_files() {
 
 #[test]
 fn the_files_of_release_0_5_0_with_wefts_driver_are_recognised_and_give_a_bridge_no_subnet() {
-    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/0.5.0/compose");
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0.5.0/compose");
     for file in ["single/compose.weft.yaml", "folder/.weft/fallback.yaml"] {
         assert!(has_any_on_driver(&recorded.join(file)).unwrap(), "{file}");
         assert_eq!(Networks::read(&recorded.join(file)).unwrap(), Networks::default(), "{file}");
@@ -78,7 +78,7 @@ fn the_files_of_release_0_5_0_with_wefts_driver_are_recognised_and_give_a_bridge
 fn the_networks_in_the_folder_of_release_0_5_0_are_read_whole_and_written_the_same() {
     let project =
         project(json!({ "back": { "name": "shop_back", "internal": true }, "front": { "name": "shop_front" } }));
-    let recorded = include_str!("../../../../../../tests/released/0.5.0/compose/folder/.weft/shop/networks.yaml");
+    let recorded = include_str!("../../../../../tests/released/0.5.0/compose/folder/.weft/shop/networks.yaml");
     let bridges = Networks::parse(recorded).unwrap();
     assert_eq!(bridges.to_string(), recorded);
     assert_eq!(on_bridges(&project, &Networks::default(), &Surroundings::default()), bridges);

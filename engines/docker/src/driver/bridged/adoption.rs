@@ -16,8 +16,8 @@ use weft_api::endpoint::{Endpoints, Owner};
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports::{DockerPort, NewPorts};
 
-use crate::docker::driver::holders::{new_holder, reserve_within};
-use crate::docker::driver::{ANSWER_TIMEOUT, Plugin, network, own_name};
+use crate::driver::holders::{new_holder, reserve_within};
+use crate::driver::{ANSWER_TIMEOUT, Plugin, network, own_name};
 
 /// The interval at which ports are looked for if the kernel announces no change.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(5);

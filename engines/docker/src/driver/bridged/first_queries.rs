@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use tracing::debug;
 use weft_linux::container::docker_queries::{EarlyKey, EarlyRedirects};
 
-use crate::docker::driver::Plugin;
-use crate::docker::driver::dockerd::{Dockerd, Starting};
+use crate::driver::Plugin;
+use crate::driver::dockerd::{Dockerd, Starting};
 
 /// The time after which a container that has got no port is taken to have failed.
 const START_TIMEOUT: Duration = Duration::from_secs(30);

@@ -12,14 +12,14 @@ use weft_linux::container::docker_ports;
 
 use super::networks::default_gateway;
 use super::{SUBNET_PREFIX, subnet_ranges};
-use crate::docker::driver::call::parse_body;
-use crate::docker::driver::choice::{Candidate, Origin};
-use crate::docker::driver::dockerd::Dockerd;
-use crate::docker::driver::ipam::{parse_address, parse_pool};
-use crate::docker::driver::pool::Pool;
-use crate::docker::driver::protocol::{RequestAddress, RequestPool};
-use crate::docker::driver::{Leases, Plugin, PluginError, PluginResponse};
-use crate::docker::runtime::record::DockerNetwork;
+use crate::driver::call::parse_body;
+use crate::driver::choice::{Candidate, Origin};
+use crate::driver::dockerd::Dockerd;
+use crate::driver::ipam::{parse_address, parse_pool};
+use crate::driver::pool::Pool;
+use crate::driver::protocol::{RequestAddress, RequestPool};
+use crate::driver::{Leases, Plugin, PluginError, PluginResponse};
+use crate::runtime::record::DockerNetwork;
 
 impl Plugin {
     /// Handles one request to the driver [`super::BRIDGE_IPAM`], as [`Plugin::answer`] does for the others.

@@ -6,7 +6,7 @@
 //!   RequestAddress     the router has joined the bridge, whose new ports are closed        `networks`, `ipam`
 //!                      from Docker 28 on, the container's queries are redirected           `first_queries`
 //!   the port appears   the router gets its record, and the port opens                      `adoption`
-//!   the start event    the record gets Docker's id, and with it labels and names           `crate::docker::watch`
+//!   the start event    the record gets Docker's id, and with it labels and names           `crate::watch`
 //! ```
 //!
 //! The driver has a name and a socket of its own, so a release that cannot join bridges fails instead of leaving them

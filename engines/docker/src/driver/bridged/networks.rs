@@ -9,16 +9,16 @@ use tracing::debug;
 use weft_api::Cidr;
 use weft_api::endpoint::{Detach, Owner};
 use weft_api::project::DockerBridge;
+use weft_attach::docker_client::Docker;
+use weft_attach::docker_client::model::Network;
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports::has_gate;
 use weft_linux::switch::docker_bridges::joined;
 use weft_wire::NetworkKey;
 
-use crate::docker::driver::gateway_bridge::short_id;
-use crate::docker::driver::holders::reserve_within;
-use crate::docker::driver::{MTU_OPTION, NETWORK_OPTION, Plugin, PluginError, is_bridged};
-use crate::docker_client::Docker;
-use crate::docker_client::model::Network;
+use crate::driver::gateway_bridge::short_id;
+use crate::driver::holders::reserve_within;
+use crate::driver::{MTU_OPTION, NETWORK_OPTION, Plugin, PluginError, is_bridged};
 
 /// The option that lists the addresses which only containers get that ask for them, separated by commas.
 pub const FIXED_OPTION: &str = "weft.fixed";
@@ -39,7 +39,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(8);
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns [`SUBNET_RANGES`] as subnets.
-pub(in crate::docker::driver) fn subnet_ranges() -> [Cidr; 2] {
+pub(in crate::driver) fn subnet_ranges() -> [Cidr; 2] {
     SUBNET_RANGES.map(|(first, prefix)| Cidr::of(first.into(), prefix))
 }
 
@@ -69,7 +69,7 @@ impl Plugin {
     }
 
     /// Brings the router's bridges and its reservations for them up to date with Docker.
-    pub(in crate::docker::driver) async fn check_bridges(&self, docker: &Docker) -> anyhow::Result<()> {
+    pub(in crate::driver) async fn check_bridges(&self, docker: &Docker) -> anyhow::Result<()> {
         self.report_bridges(docker).await?;
         self.reserve_own_addresses(&docker.networks_with(is_bridged).await?).await
     }
@@ -119,7 +119,7 @@ impl Plugin {
 }
 
 /// Returns the key by which all hosts know a network: its name, unless an option gives another.
-pub(in crate::docker::driver) fn key_of(network: &Network) -> Result<NetworkKey, PluginError> {
+pub(in crate::driver) fn key_of(network: &Network) -> Result<NetworkKey, PluginError> {
     Ok(NetworkKey::named(network.options.get(NETWORK_OPTION).unwrap_or(&network.name))?)
 }
 

@@ -7,13 +7,13 @@ use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
 use tracing::{debug, info};
 use weft_api::Cidr;
+use weft_attach::docker_client::model::Network;
+use weft_attach::docker_client::{Docker, DockerError};
 use weft_linux::Netlink;
 use weft_linux::container::gateway_bridge::{BRIDGE, check_kernel};
 use weft_linux::firewall::forward::ip_forwarding::keep_ipv6_routes;
 
 use super::plan::{LABEL, Plan};
-use crate::docker_client::model::Network;
-use crate::docker_client::{Docker, DockerError};
 
 /// The label of placeholders, and the start of their names.
 const PLACEHOLDER: &str = "weft.placeholder";

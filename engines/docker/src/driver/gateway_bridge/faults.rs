@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::gateway_bridge::{Cause, Fault};
+use weft_attach::docker_client::model::Network;
+use weft_attach::docker_client::{Docker, DockerError, ListedContainer, PublishedPort};
 use weft_linux::container::gateway_bridge::BRIDGE;
 
 use super::plan::{Maker, Plan};
-use crate::docker_client::model::Network;
-use crate::docker_client::{Docker, DockerError, ListedContainer, PublishedPort};
 
 /// The most ports that a fault names. One container may publish thousands.
 const MAX_NAMED_PORTS: usize = 50;

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
 use weft_api::Client;
 use weft_api::gateway_bridge::{Cause, Fault};
+use weft_attach::docker_client::Docker;
 use weft_linux::Netlink;
 use weft_linux::container::gateway_bridge::{BRIDGE, Ipv6Limits, Separation, has_tables, remove_tables};
 use weft_linux::firewall::owners_rules;
@@ -27,7 +28,6 @@ use weft_linux::firewall::owners_rules;
 use self::faults::Users;
 use self::plan::{Maker, Plan};
 use super::{PluginError, Tenure};
-use crate::docker_client::Docker;
 
 /// The time that Docker may take from the end of `Join` to putting the container on the bridge.
 const JOIN_DURATION: Duration = Duration::from_secs(2);

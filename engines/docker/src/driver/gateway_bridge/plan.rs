@@ -6,11 +6,11 @@
 use std::net::Ipv4Addr;
 
 use weft_api::Cidr;
+use weft_attach::docker_client::model::Network;
+use weft_attach::docker_client::{Docker, DockerError};
 use weft_linux::container::gateway_bridge::BRIDGE;
 
-use crate::docker::driver::is_our_driver;
-use crate::docker_client::model::Network;
-use crate::docker_client::{Docker, DockerError};
+use crate::driver::is_our_driver;
 
 /// The label of a bridge that weft has created. It says whether weft has asked for IPv6.
 pub(super) const LABEL: &str = "weft.gateway-bridge.ipv6";

@@ -1,11 +1,10 @@
 //! Tests of how long addresses and routes are held: for swarm tasks, restarting containers, and leftover endpoints.
 
 use weft_api::endpoint::Detach;
+use weft_attach::testing::container;
+use weft_attach::{AttachOptions, Target, attach};
 
 use super::*;
-use crate::Target;
-use crate::attach::{AttachOptions, attach};
-use crate::testing::container;
 
 fn without_prefix(cidr: &str) -> &str {
     cidr.split('/').next().unwrap()

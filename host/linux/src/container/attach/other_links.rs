@@ -1,7 +1,7 @@
 //! Finds a container's interfaces to networks other than weft's.
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
-use weft_desired::OtherLink;
+use weft_rules::OtherLink;
 
 use super::HOST_END_PREFIX;
 use crate::container::sandboxes::is_claimed;

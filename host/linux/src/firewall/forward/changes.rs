@@ -14,9 +14,9 @@ use nix::libc;
 use nix::sys::socket::SockProtocol;
 use tokio::time::sleep;
 use tracing::debug;
-use weft_desired::nft::{Ip, TableId};
-use weft_desired::tables::floods;
-use weft_desired::{gateway, policy, service};
+use weft_rules::nft::{Ip, TableId};
+use weft_rules::tables::floods;
+use weft_rules::{gateway, policy, service};
 
 use super::ip_forwarding::{self, ALL, EnabledBy, enabled_by};
 use super::xtables::{FAMILIES, Family};

@@ -7,7 +7,7 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use weft_desired::nft::Verdict;
+use weft_rules::nft::Verdict;
 
 use super::{ForwardError, Forwarding};
 use crate::firewall::nftables::Error;

@@ -14,10 +14,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 
 use rtnetlink::packet_route::link::InfoKind;
-use weft_desired::Exposed;
-use weft_desired::nft::Ip;
-use weft_desired::tables::forwarding_guard::ForwardingGuard;
-use weft_desired::tables::interlock::PORT_PREFIX;
+use weft_rules::Exposed;
+use weft_rules::nft::Ip;
+use weft_rules::tables::forwarding_guard::ForwardingGuard;
+use weft_rules::tables::interlock::PORT_PREFIX;
 
 use crate::net::ipv4_switches::Ipv4Switch;
 use crate::net::links::{is_kind, name_of};

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use weft_desired::nft::{Family, Field, Hook, Rule, Test, Verdict};
+use weft_rules::nft::{Family, Field, Hook, Rule, Test, Verdict};
 
 use super::placement::{Role, valid_positions};
 use super::xtables::{self, Backend, Filter};

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use weft_desired::nft::{Hook, Verdict};
+use weft_rules::nft::{Hook, Verdict};
 
 use super::xtables::Family;
 use super::{ForwardError, Forwarding, firewalld};

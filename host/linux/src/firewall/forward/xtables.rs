@@ -5,8 +5,8 @@
 use std::fs;
 use std::process::Output;
 
-use weft_desired::nft::{self, TableId};
-use weft_desired::tables::docker_bridges::OUTSIDE_ADDRESS;
+use weft_rules::nft::{self, TableId};
+use weft_rules::tables::docker_bridges::OUTSIDE_ADDRESS;
 
 use super::placement::{Role, valid_positions};
 use super::{COMMENT, ForwardError, Forwarding, Traffic, run, stdout_of, tool_error};

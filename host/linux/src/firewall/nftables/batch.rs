@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use nix::errno::Errno;
 use nix::libc;
-use weft_desired::nft::{Base, ChainType, Change, Data, Family, Key, Name, Rule, Set, Type};
+use weft_rules::nft::{Base, ChainType, Change, Data, Family, Key, Name, Rule, Set, Type};
 
 use super::error::{Cause, Feature};
 use super::message::{APPEND, CREATE, Messages, Writer, family_number, nft};

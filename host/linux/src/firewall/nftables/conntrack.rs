@@ -8,8 +8,8 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::libc;
-use weft_desired::flows::{Flow, Stage};
-use weft_desired::nft::protocol::TCP;
+use weft_rules::flows::{Flow, Stage};
+use weft_rules::nft::protocol::TCP;
 
 use super::error::{Feature, lacks_nftables};
 use super::message::{ACK, Attributes, DUMP, Messages};

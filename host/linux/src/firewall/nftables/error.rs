@@ -3,7 +3,7 @@
 use std::fmt;
 
 use nix::errno::Errno;
-use weft_desired::nft::Family;
+use weft_rules::nft::Family;
 
 /// An error in reading or writing an nftables table. The table's earlier rules still apply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use nix::errno::Errno;
 use nix::libc;
-use weft_desired::nft::{ChainType, Family, Hook, Name, Rule, Verdict};
+use weft_rules::nft::{ChainType, Family, Hook, Name, Rule, Verdict};
 
 pub(crate) use super::batch::Position;
 use super::batch::{Batch, CHAIN_NAME, RULE_EXPRESSIONS, RULE_HANDLE, RULE_USERDATA, TABLE};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::libc;
-use weft_desired::nft::{Base, Chain, ChainType, Element, Hook, Name, Rule, Set, Table, TableId};
+use weft_rules::nft::{Base, Chain, ChainType, Element, Hook, Name, Rule, Set, Table, TableId};
 
 use super::batch::{
     CHAIN_HOOK, CHAIN_NAME, CHAIN_TYPE, ELEMENT_DATA, ELEMENT_KEY, HOOK_NUMBER, HOOK_PRIORITY, LIST_ELEMENTS,

@@ -3,7 +3,7 @@
 use std::iter;
 
 use nix::libc;
-use weft_desired::nft::Family;
+use weft_rules::nft::Family;
 
 use crate::net::message::{HEADER_LEN, Message, array};
 

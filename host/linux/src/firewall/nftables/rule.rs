@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use nix::libc;
-use weft_desired::nft::{Data, Family, Field, Ip, Map, Rule, Set, Source, Step, Test, Type, Value, protocol};
+use weft_rules::nft::{Data, Family, Field, Ip, Map, Rule, Set, Source, Step, Test, Type, Value, protocol};
 
 use super::error::{Cause, Feature};
 use super::message::Writer;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use tokio::time::timeout;
 use weft_api::Cidr;
-use weft_desired::nft::Field::*;
-use weft_desired::nft::{Chain, Family, Hook, Ip, Map, Rule, Set, Source, Table, Test, Type, Value, Verdict, diff};
-use weft_desired::tables::{interlock, vxlan_guard};
+use weft_rules::nft::Field::*;
+use weft_rules::nft::{Chain, Family, Hook, Ip, Map, Rule, Set, Source, Table, Test, Type, Value, Verdict, diff};
+use weft_rules::tables::{interlock, vxlan_guard};
 
 use super::batch::Batch;
 use super::socket::Refusal;

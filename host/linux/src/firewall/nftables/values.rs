@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use nix::libc;
-use weft_desired::nft::{Data, Ip, Key, Set, Type, Value, Verdict};
+use weft_rules::nft::{Data, Ip, Key, Set, Type, Value, Verdict};
 use weft_wire::MacAddr;
 
 use super::error::Cause;

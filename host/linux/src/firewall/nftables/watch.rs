@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use nix::errno::Errno;
 use nix::libc;
 use tokio::io::unix::AsyncFd;
-use weft_desired::nft::TableId;
+use weft_rules::nft::TableId;
 
 use super::batch::TABLE;
 use super::message::{family_number, nft};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
 use tracing::debug;
-use weft_desired::nft::{Element, Table, TableId, diff};
+use weft_rules::nft::{Element, Table, TableId, diff};
 
 use super::batch::{Batch, TABLE_F_OWNER};
 use super::error::{Cause, Error, lacks_nftables};

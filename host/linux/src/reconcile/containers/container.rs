@@ -8,9 +8,9 @@ use std::time::Duration;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use tokio::time::Instant;
 use tracing::info;
-use weft_desired::OtherLink;
-use weft_desired::gateway::replies;
-use weft_desired::service::ReturnRoute;
+use weft_rules::OtherLink;
+use weft_rules::gateway::replies;
+use weft_rules::service::ReturnRoute;
 
 use super::multicast::Membership;
 use super::services::{ServiceClient, ServiceTable};

@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::service::ReturnRoute;
-use weft_desired::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
+use weft_rules::service::ReturnRoute;
+use weft_rules::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
 use weft_wire::{MacAddr, Network};
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::debug;
-use weft_desired::flows::{ServiceFlows, Stage};
-use weft_desired::nft::{Element, Ip, Table, Value};
-use weft_desired::service::{self, Builder, Destinations};
-use weft_desired::{ReconcileFault, ServiceRules};
+use weft_rules::flows::{ServiceFlows, Stage};
+use weft_rules::nft::{Element, Ip, Table, Value};
+use weft_rules::service::{self, Builder, Destinations};
+use weft_rules::{ReconcileFault, ServiceRules};
 use weft_wire::Network;
 
 use crate::firewall::nftables::conntrack::{self, SweepError};

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use weft_api::Cidr;
-use weft_desired::gateway::TO_CONTAINERS;
+use weft_rules::gateway::TO_CONTAINERS;
 
 use crate::net::addresses::{Route, destination_of, link_of, table_of};
 use crate::net::ipv4_switches::Ipv4Switch;

@@ -26,10 +26,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
-use weft_desired::nft::Ip;
-use weft_desired::tables::expose;
-use weft_desired::{GatewayFault, GatewayInstance, GatewayStatus, Report, Versioned};
+use weft_rules::gateway::Gateway;
+use weft_rules::nft::Ip;
+use weft_rules::tables::expose;
+use weft_rules::{GatewayFault, GatewayInstance, GatewayStatus, Report, Versioned};
 use weft_wire::resolution::announcement;
 
 use super::Context;

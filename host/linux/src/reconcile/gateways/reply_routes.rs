@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use thiserror::Error;
 use weft_api::Cidr;
-use weft_desired::gateway::uplinks;
+use weft_rules::gateway::uplinks;
 
 use crate::firewall::nftables::{self, TableWriter};
 use crate::net::addresses::MAIN_TABLE;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use nix::errno::Errno;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
-use weft_desired::gateway::TO_CONTAINERS;
+use weft_rules::gateway::TO_CONTAINERS;
 
 use crate::Netlink;
 use crate::net::addresses::{link_of, table_of};

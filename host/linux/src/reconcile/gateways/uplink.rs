@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rtnetlink::packet_route::link::{LinkFlags, LinkMessage};
 use weft_api::Cidr;
-use weft_desired::gateway::Gateway;
-use weft_desired::nft::Ip;
+use weft_rules::gateway::Gateway;
+use weft_rules::nft::Ip;
 
 use super::neighbours::{Neighbours, Presence};
 use super::route::{self, MatchedRoute};

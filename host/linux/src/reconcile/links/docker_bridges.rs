@@ -1,4 +1,4 @@
-//! Joins the bridges of Docker that carry weft's networks: see [`weft_desired::tables::docker_bridges`].
+//! Joins the bridges of Docker that carry weft's networks: see [`weft_rules::tables::docker_bridges`].
 //!
 //! Invariant: the TAP is on Docker's bridge only behind the tables, and the leg comes last. So the plugin knows by the
 //! leg that containers may start. Docker's bridge itself is never changed.
@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags};
-use weft_desired::nft::Table;
-use weft_desired::tables::docker_bridges::{JoinedBridge, TABLES, leg, tables};
+use weft_rules::nft::Table;
+use weft_rules::tables::docker_bridges::{JoinedBridge, TABLES, leg, tables};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::Switch;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkMessage};
 use tracing::debug;
-use weft_desired::tables::engine_bridges;
-use weft_desired::{InterfaceAddresses, Report};
+use weft_rules::tables::engine_bridges;
+use weft_rules::{InterfaceAddresses, Report};
 
 use super::{IPVS_LINK, Links};
 use crate::NetlinkError;

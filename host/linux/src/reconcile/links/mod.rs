@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_desired::tables::docker_bridges::{leg, vxlan_beside};
-use weft_desired::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
+use weft_rules::tables::docker_bridges::{leg, vxlan_beside};
+use weft_rules::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
 use weft_wire::NetworkKey;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE};
 use tracing::{debug, info};
 use weft_api::Cidr;
-use weft_desired::{ReconcileFault, Subject};
+use weft_rules::{ReconcileFault, Subject};
 
 use super::faults::{Comparison, Fault, KnownLinks};
 use super::{Switch, Switches};

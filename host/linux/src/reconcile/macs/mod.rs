@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::{Placement, Report, Versioned};
+use weft_rules::{Placement, Report, Versioned};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::Context;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use tracing::debug;
-use weft_desired::Versioned;
+use weft_rules::Versioned;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::{Destination, Key, set_bridge_entry};

@@ -1,6 +1,6 @@
 //! Tests that containers' ports are reported, their interfaces are restored, and their tables of services are written.
 
-use weft_desired::{ContainerPort, ServiceRules, Subject};
+use weft_rules::{ContainerPort, ServiceRules, Subject};
 
 use super::tables::services;
 use super::*;
@@ -15,7 +15,7 @@ async fn set_ports(host: &mut Host, ports: &[impl ToString], services: Option<Se
         routes: None,
     };
     let ports = ports.iter().map(|name| (name.to_string(), port.clone())).collect();
-    let containers = weft_desired::Containers { ports, services };
+    let containers = weft_rules::Containers { ports, services };
     host.apply(Part::Containers, |all| all.containers.set(containers)).await
 }
 

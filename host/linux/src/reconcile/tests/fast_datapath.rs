@@ -12,7 +12,7 @@ const OTHER_PEER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
 const AT_PEER: Placement = Placement::Vxlan { to: (PEER, 6784), is_pinned: true };
 
 async fn admit(host: &mut Host, hosts: &[Ipv4Addr]) -> Vec<ReconcileFault> {
-    let spec = weft_desired::FastDatapath {
+    let spec = weft_rules::FastDatapath {
         is_enabled: true,
         admitted: hosts.iter().copied().collect(),
         networks: BTreeMap::new(),

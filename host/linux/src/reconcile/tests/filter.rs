@@ -3,7 +3,7 @@
 
 use std::net::UdpSocket;
 
-use weft_desired::{Exposed, HostFilter, Masqueraded};
+use weft_rules::{Exposed, HostFilter, Masqueraded};
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use weft_desired::GatewayInstance;
+use weft_rules::GatewayInstance;
 use weft_wire::resolution::announcement;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Tests that weft's links are repaired after other programs change them, and that other links are left alone.
 
 use rtnetlink::packet_route::link::LinkFlags;
-use weft_desired::Subject;
+use weft_rules::Subject;
 
 use super::*;
 use crate::net::links::{group_for_bridge, link_group_of};
@@ -242,7 +242,7 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
             ["weft-1", "weft-2"].map(|bridge| LinkNames { bridge: bridge.to_owned(), tap: format!("{bridge}t") });
         netlink.add_bridge("weft-1").await.unwrap();
         host.kernel.place(key.clone(), REMOTE_MAC, AT_ROUTER);
-        let mut links = weft_desired::Links::default();
+        let mut links = weft_rules::Links::default();
         links.networks.insert(key.clone(), names.to_vec());
         assert_eq!(host.apply(Part::Links, |all| all.links.set(links)).await, []);
         let up = Report::Network(key.clone(), Ok(names[1].clone()));
@@ -253,7 +253,7 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
         let expected = Report::Learned(key, REMOTE_MAC, None);
         until("answered", async || host.reports.lock().unwrap().contains(&expected)).await;
 
-        let none = weft_desired::Links::default();
+        let none = weft_rules::Links::default();
         assert_eq!(host.apply(Part::Links, |all| all.links.set(none)).await, []);
         assert!(host.kernel.taps().is_empty());
         assert_eq!(netlink.list_links("weft-").await.unwrap(), ["weft-1", TAP]);

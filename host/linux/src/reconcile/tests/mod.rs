@@ -12,7 +12,7 @@ use std::process::{Child, Command};
 use std::sync::Mutex;
 
 use tokio::time::{Instant, sleep};
-use weft_desired::{Applied, GatewayStatus, Ports, ReconcileFault};
+use weft_rules::{Applied, GatewayStatus, Ports, ReconcileFault};
 
 use super::*;
 use crate::net::netns::NetNs;
@@ -85,9 +85,9 @@ impl Host {
     }
 
     async fn expose(&mut self, cidrs: &[&str]) -> Vec<ReconcileFault> {
-        let links = weft_desired::Links {
+        let links = weft_rules::Links {
             exposed: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
-            ..weft_desired::Links::clone(&self.desired.links)
+            ..weft_rules::Links::clone(&self.desired.links)
         };
         self.apply(Part::Links, |all| all.links.set(links)).await
     }

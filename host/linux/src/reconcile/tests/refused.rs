@@ -1,7 +1,7 @@
 //! Tests that an object which the kernel refuses is closed and reported, and that all others are written.
 
-use weft_desired::nft::{Chain, Family, Field, Rule, Table};
-use weft_desired::{Subject, Versioned};
+use weft_rules::nft::{Chain, Family, Field, Rule, Table};
+use weft_rules::{Subject, Versioned};
 
 use super::*;
 use crate::reconcile::driver::Reconcile;

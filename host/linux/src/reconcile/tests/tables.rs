@@ -1,7 +1,7 @@
 //! Tests that a table of the host is updated and restored, and is kept until a new run has caught up.
 
-use weft_desired::ServiceRules;
-use weft_desired::policy::Container;
+use weft_rules::ServiceRules;
+use weft_rules::policy::Container;
 
 use super::*;
 
