@@ -1,45 +1,13 @@
 //! Checks the rules that the compiler does not: which crate may use which, and the conventions of source and manual.
 
 mod circles;
+mod layers;
 
-use std::collections::BTreeMap;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{env, fs};
 
-/// The crates that take time, randomness and bytes as arguments. `weft-api` is pure without its feature `client`.
-const PURE: &[&str] =
-    &["weft-wire", "weft-trust", "weft-router", "weft-ipam", "weft-dns", "weft-gossip", "weft-desired", "weft-peer"];
-/// Crates that would bring in a clock, a socket or a thread.
-const IMPURE: &[&str] = &["tokio", "socket2", "nix", "libc", "getrandom", "rand"];
 /// Words that mark unfinished work.
 const UNFINISHED: &[&str] = &["TO\u{44}O", "FI\u{58}ME", "XX\u{58}", "unimpl\u{65}mented!", "#[ign\u{6f}re"];
-
-#[test]
-fn pure_crates_use_only_pure_crates() {
-    let dependencies = normal_dependencies();
-    for name in PURE {
-        for used in &dependencies[*name] {
-            let is_ours = used.starts_with("weft-") && used != "weft-api";
-            let is_impure = IMPURE.contains(&used.as_str()) || is_ours && !PURE.contains(&used.as_str());
-            assert!(!is_impure, "{name} is pure and uses {used}");
-        }
-    }
-}
-
-#[test]
-fn the_daemon_depends_on_no_command_line_crate() {
-    let dependencies = normal_dependencies();
-    let mut next = vec!["weft-daemon"];
-    while let Some(name) = next.pop() {
-        for used in &dependencies[name] {
-            assert!(used != "weft-cli" && !used.starts_with("clap"), "the daemon uses {name}, which uses {used}");
-            if dependencies.contains_key(used) {
-                next.push(used);
-            }
-        }
-    }
-}
 
 #[test]
 fn every_source_file_starts_with_a_module_comment() {
@@ -159,29 +127,4 @@ fn files(suffix: &str) -> Vec<PathBuf> {
     }
     assert!(found.len() > 20, "the sources are not where this test looks");
     found
-}
-
-/// Returns every workspace crate with the crates that it uses outside tests and build scripts.
-fn normal_dependencies() -> BTreeMap<String, Vec<String>> {
-    let cargo = env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let output = Command::new(cargo)
-        .args(["metadata", "--format-version=1", "--no-deps", "--offline"])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let packages = metadata["packages"].as_array().unwrap();
-    packages
-        .iter()
-        .map(|package| {
-            let used = package["dependencies"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|dependency| dependency["kind"].is_null())
-                .map(|dependency| dependency["name"].as_str().unwrap().to_owned());
-            (package["name"].as_str().unwrap().to_owned(), used.collect())
-        })
-        .collect()
 }
