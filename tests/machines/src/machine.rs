@@ -337,9 +337,11 @@ impl Drop for Machine<'_> {
     }
 }
 
-/// Returns whether this machine can run an unchanged kernel on KVM.
+/// Returns whether this machine has KVM on a processor's own virtualisation. Some cloud machines offer `/dev/kvm`
+/// without that, and then run only kernels that were built for them.
 fn has_kvm() -> bool {
-    fs::File::options().read(true).write(true).open("/dev/kvm").is_ok()
+    let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    processors.split_whitespace().any(|flag| flag == "vmx" || flag == "svm") && Path::new("/dev/kvm").exists()
 }
 
 const KVM_PROCESSOR: &str = "-accel kvm -cpu host -smp 2";
