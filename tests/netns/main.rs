@@ -8,7 +8,7 @@
 //! Tests of traffic send `WEFT_TEST_VOLUME` times as much, if that is set.
 //!
 //! Labs need root, so a plain `cargo test` ignores their tests. `cargo xtask test` runs those of `features.txt`, and
-//! with `--rest` the others. A test that bounds time or loss, or that keeps the machine busy, is in a module `timed`.
+//! with `--all` the others too. A test that bounds time or loss, or that keeps the machine busy, is in a module `timed`.
 #![forbid(unsafe_code)]
 // Clippy's exceptions for tests apply only to `#[test]` functions, but the helper functions here are test code too.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]

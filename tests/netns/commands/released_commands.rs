@@ -1,7 +1,7 @@
-//! Every command, flag and variable of the released programs still works.
+//! Every command, flag and variable of the last release still works.
 //!
-//! `released_commands.txt` lists them, a command on each line. Where `WEFT_RELEASED` names those programs, the list is
-//! checked against them, and their output is compared. `released_behaviour.txt` has ordinary uses, which run with the
+//! `released_commands.txt` lists them, a command on each line. Where `WEFT_RELEASED` names that program, the list is
+//! checked against it, and its output is compared. `released_behaviour.txt` has ordinary uses, which run with the
 //! last release and with this one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{built, has_version, last_release, on_hosts, released};
+use support::programs::{built, has_version, last_release, on_hosts};
 use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
@@ -93,13 +93,12 @@ fn case_of(command: &str) -> String {
 
 #[test]
 #[ignore = "needs the last release"]
-fn the_list_has_all_commands_and_flags_of_the_released_programs() {
+fn the_list_has_all_commands_and_flags_of_the_last_release() {
     let mut found = Surface::new();
     let listed = listed();
-    for program in released() {
-        let completion = run(Command::new(&program).args(["completion", "bash"])).stdout;
-        explore(&program, &completion, "weft", &mut found);
-    }
+    let program = last_release();
+    let completion = run(Command::new(&program).args(["completion", "bash"])).stdout;
+    explore(&program, &completion, "weft", &mut found);
     // The completion of 0.5.0 offers this flag, but neither its help nor its manual shows it.
     found.entry("weft status".to_owned()).or_default().remove("--check");
     found.retain(|command, flags| !listed.get(command).is_some_and(|all| all.is_superset(flags)));

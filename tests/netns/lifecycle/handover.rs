@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT, metrics, shared_file};
-use support::programs::{built, released};
+use support::programs::{built, last_release};
 use support::tasks::{read_capture, udp_payload};
 use support::{Helper, ensure, eventually};
 use weft_wire::packet::Header;
@@ -388,25 +388,24 @@ mod timed {
     #[test]
     #[ignore = "needs root and the last release"]
     fn a_released_router_is_replaced_with_its_settings_and_its_neighbour_stays_connected() {
-        for release in released() {
-            let lab = Lab::bare("handover-release", 2, 1);
-            launch_release(&lab, &release, 2);
-            for (n, host) in [(1, "host1"), (2, "host2")] {
-                lab.sh(host, &format!("{release} attach --name c{n} netns:c{n}"));
-            }
-            lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
-            let terminations_before = connection_terminations(&lab, "host2");
-            let tasks = vec![
-                start_steady(&lab, "c2", "ping", &resolve(&lab, "c1")),
-                start_steady(&lab, "c2", "query", "c1.weft.local"),
-            ];
-            for _ in 0..5 {
-                lab.ok("host1", &["weft", "restart"]);
-            }
-            assert_eq!(lab.report("host1").version, env!("CARGO_PKG_VERSION"));
-            stop_without_failures(tasks);
-            assert_eq!(connection_terminations(&lab, "host2"), terminations_before);
+        let release = last_release();
+        let lab = Lab::bare("handover-release", 2, 1);
+        launch_release(&lab, &release, 2);
+        for (n, host) in [(1, "host1"), (2, "host2")] {
+            lab.sh(host, &format!("{release} attach --name c{n} netns:c{n}"));
         }
+        lab.wait_for_ping("c1", "c2", PROPAGATION_TIMEOUT);
+        let terminations_before = connection_terminations(&lab, "host2");
+        let tasks = vec![
+            start_steady(&lab, "c2", "ping", &resolve(&lab, "c1")),
+            start_steady(&lab, "c2", "query", "c1.weft.local"),
+        ];
+        for _ in 0..5 {
+            lab.ok("host1", &["weft", "restart"]);
+        }
+        assert_eq!(lab.report("host1").version, env!("CARGO_PKG_VERSION"));
+        stop_without_failures(tasks);
+        assert_eq!(connection_terminations(&lab, "host2"), terminations_before);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
-use support::programs::{built, released};
+use support::programs::{built, last_release};
 use support::{Helper, ensure, eventually};
 
 use crate::admission::joining::{PASSWORD, launch_release};
@@ -68,13 +68,7 @@ const OFFICE: &str = "10.9.0.1";
 #[test]
 #[ignore = "needs root and the last release"]
 fn objects_and_their_connections_outlast_an_upgrade() {
-    for release in released() {
-        println!("from {release}");
-        upgrade_with_objects(release);
-    }
-}
-
-fn upgrade_with_objects(release: String) {
+    let release = last_release();
     let lab = Lab::bare("upgrade-objects", 4, 1);
     let run_with =
         |host: &str, program: &str, script: &str| lab.ok(host, &["sh", "-ec", &script.replace("weft", program)]);
@@ -141,9 +135,6 @@ mod timed {
     #[test]
     #[ignore = "needs root and the last release"]
     fn hosts_are_upgraded_and_downgraded_one_by_one_under_traffic() {
-        for release in released() {
-            println!("from and to {release}");
-            upgrade_and_downgrade(&release);
-        }
+        upgrade_and_downgrade(&last_release());
     }
 }

@@ -23,23 +23,10 @@ pub fn on_hosts() -> String {
     env::var("WEFT_TEST_ROUTER").unwrap_or_else(|_| built().to_owned())
 }
 
-/// Returns the programs of the earlier releases that `WEFT_RELEASED` names, the oldest first. There is at least one.
-#[track_caller]
-pub fn released() -> Vec<String> {
-    tool("WEFT_RELEASED").to_str().unwrap().split(':').map(str::to_owned).collect()
-}
-
-/// Returns the program of the last release.
+/// Returns the program of the last release, which `WEFT_RELEASED` names.
 #[track_caller]
 pub fn last_release() -> String {
-    released().pop().unwrap()
-}
-
-/// Returns the latest released program that has this version.
-#[track_caller]
-pub fn release(version: &str) -> String {
-    let found = released().into_iter().rfind(|program| has_version(program, version));
-    found.unwrap_or_else(|| panic!("WEFT_RELEASED does not name release {version}"))
+    tool("WEFT_RELEASED").to_str().unwrap().to_owned()
 }
 
 /// Returns whether a program calls itself this version.

@@ -39,6 +39,7 @@ pub struct NameSources<'a> {
     pub domain: String,
     /// The aliases, as pairs of endpoint id and alias. Docker adds the first 12 digits of the id as one.
     pub aliases: Vec<(String, String)>,
+    /// The container's labels, among them those of Compose.
     pub labels: BTreeMap<String, String>,
 }
 
