@@ -7,8 +7,10 @@ use crate::capture::stdout_of;
 use crate::step::cargo;
 use crate::{debian, engines, is_root, nextest, require_packages};
 
-/// The list of the scenarios that cover each engine and each way to attach once.
+/// The list of the scenarios that guard each change.
 const SHORT_LIST: &str = "tests/docker/short.txt";
+/// The list of the scenarios that cover each engine and each way to attach once.
+const SAMPLE_LIST: &str = "tests/docker/sample.txt";
 
 /// The command line of `cargo xtask docker`.
 #[derive(Debug, clap::Args)]
@@ -19,9 +21,12 @@ pub struct Options {
     /// Use this major version of Compose instead of 5
     #[arg(long, value_name = "RELEASE")]
     compose: Option<String>,
-    /// Take each engine and each way to attach once
+    /// Run the few scenarios that guard each change
     #[arg(long, conflicts_with = "words")]
     short: bool,
+    /// Take each engine and each way to attach once
+    #[arg(long, conflicts_with_all = ["short", "words"])]
+    sample: bool,
     /// Run only the scenarios with one of these words in their name
     words: Vec<String>,
 }
@@ -48,6 +53,8 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
     nextest::build("--test docker")?;
     let chosen = if options.short {
         nextest::filter_of_list(SHORT_LIST)?
+    } else if options.sample {
+        nextest::filter_of_list(SAMPLE_LIST)?
     } else if options.words.is_empty() {
         "all()".to_owned()
     } else {
