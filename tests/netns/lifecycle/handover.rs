@@ -433,13 +433,9 @@ mod timed {
         assert!(!failures.iter().any(|line| line.starts_with("query 0: code")), "{failures:?}");
     }
 
-    mod long {
-        use super::*;
-
-        #[test]
-        #[ignore = "needs root"]
-        fn each_router_is_replaced_twenty_times_and_nothing_fails() {
-            replace_each_router_under_load(20);
-        }
+    #[test]
+    #[ignore = "needs root"]
+    fn each_router_is_replaced_twenty_times_and_nothing_fails() {
+        replace_each_router_under_load(20);
     }
 }

@@ -360,28 +360,23 @@ mod timed {
         });
     }
 
-    mod long {
-        use super::*;
-
-        #[test]
-        #[ignore = "needs root"]
-        fn the_largest_policy_of_kubernetes_fits_the_kernel() {
-            let from: Vec<_> = (0..256)
-                .map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } }))
-                .collect();
-            let ports: Vec<_> = (1..=512).map(|port| json!({ "protocol": "UDP", "port": port })).collect();
-            let manifest =
-                json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
-            let container =
-                Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
-            let rules = PolicyRules {
-                policies: vec![weft_rules::policy::Policy::new(manifest).unwrap().into()],
-                containers: vec![container.into()].into(),
-                ..PolicyRules::default()
-            };
-            let table = Builder::default().build(&rules).unwrap();
-            let validated = run_in(&NetNs::create().unwrap(), || nftables::validate(&table));
-            assert_eq!(validated.unwrap(), Ok(()));
-        }
+    #[test]
+    #[ignore = "needs root"]
+    fn the_largest_policy_of_kubernetes_fits_the_kernel() {
+        let from: Vec<_> =
+            (0..256).map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } })).collect();
+        let ports: Vec<_> = (1..=512).map(|port| json!({ "protocol": "UDP", "port": port })).collect();
+        let manifest =
+            json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
+        let container =
+            Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
+        let rules = PolicyRules {
+            policies: vec![weft_rules::policy::Policy::new(manifest).unwrap().into()],
+            containers: vec![container.into()].into(),
+            ..PolicyRules::default()
+        };
+        let table = Builder::default().build(&rules).unwrap();
+        let validated = run_in(&NetNs::create().unwrap(), || nftables::validate(&table));
+        assert_eq!(validated.unwrap(), Ok(()));
     }
 }
