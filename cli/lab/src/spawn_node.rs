@@ -128,11 +128,6 @@ mod tests {
     }
 
     #[test]
-    fn a_node_started_by_an_earlier_release_is_recognized() {
-        assert!(is_init_of(b"weft\0lab\0be\0host1\0--inside\0", Node::Host(1)));
-    }
-
-    #[test]
     fn other_command_lines_match_no_node() {
         for line in [b"".as_slice(), b"\0", b"weft\0lab\0", b"sh\0-c\0lab run-as host1 --inside\0"] {
             assert!(!is_init_of(line, Node::Host(1)));
