@@ -61,9 +61,8 @@ impl PasswordEdit {
         edit.apply(&mut passwords.clone())?;
         if !force && !left_out.is_empty() {
             let error = format!("these hosts know no other password yet: {}", left_out.join(", "));
-            return Err(Failure::taken(error).hint(
-                "wait a moment, or upgrade them; with --force they are left out until they are launched with another one",
-            ));
+            return Err(Failure::taken(error)
+                .hint("wait a moment; with --force they are left out until they are launched with another one"));
         }
         Ok(edit)
     }
