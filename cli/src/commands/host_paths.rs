@@ -70,7 +70,6 @@ fn verdict(path: &Path, all: &HostPaths) -> String {
         Verdict::DropsLongPackets => "drops long packets",
         Verdict::Silent => "does not answer",
         Verdict::NotTried => "not tried: it cannot be cheaper",
-        Verdict::OldRelease => "not tried: upgrade weft on that host",
         Verdict::Forbidden => "ruled out by --force-tcp",
         _ => "not in use",
     };

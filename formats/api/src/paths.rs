@@ -101,8 +101,6 @@ pub enum Verdict {
     Silent,
     /// The path is not probed, since it cannot be better than the path in use.
     NotTried,
-    /// The path is not probed, since the neighbour's release supports only one path at a time.
-    OldRelease,
     /// The path uses UDP, and one of the two hosts has `--force-tcp`.
     Forbidden,
     /// A verdict of a newer router.

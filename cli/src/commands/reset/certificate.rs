@@ -18,7 +18,7 @@ use super::{STATE_FILE, delete};
 pub(super) struct Membership {
     certificate: Certificate,
     has_key: bool,
-    /// The roster; empty if the router does not run, or is too old to have one.
+    /// The roster; empty if the router does not run.
     roster: Vec<ListedHost>,
 }
 
