@@ -13,8 +13,9 @@ pub mod programs;
 pub mod report;
 pub mod status;
 
+pub use weft_settings::weave::{NAME, displayed_id, is_called_as_weave, to_weave_holder, to_weft_holder};
+
 pub use flags::AttachFlags;
 pub use flags::{launch_notes, proxy_listeners};
 pub use invocation::{VERSION, docker_bridge_address, variable};
 pub use report::{owned, proxy_addresses, report};
-pub use weft_settings::weave::{NAME, displayed_id, is_called_as_weave, to_weave_holder, to_weft_holder};

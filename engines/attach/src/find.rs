@@ -14,8 +14,8 @@ use weft_api::{ContainerId, ContainerIdError};
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::process::stat_field;
 
-use crate::Target;
 use crate::docker_client::{Docker, DockerError, DockerNames};
+use crate::target::{Target, process_of};
 
 /// Anything that can be attached: a Docker container, a process or a network namespace.
 #[derive(Debug)]
@@ -99,12 +99,6 @@ pub fn has_ended(id: &ContainerId) -> bool {
 
 fn is_missing(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
-}
-
-/// Extracts the PID and the start time from the id of a process.
-pub(super) fn process_of(id: &ContainerId) -> Option<(u32, u64)> {
-    let (pid, start) = Owner::Process.key(id.as_str())?.split_once('-')?;
-    Some((pid.parse().ok()?, start.parse().ok()?))
 }
 
 fn by_pid(pid: u32) -> Result<Container, FindError> {

@@ -41,6 +41,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use weft_api::endpoint::Names;
+pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 use weft_api::policy::{SetLabels, is_health_only};
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::Network;
@@ -58,7 +59,6 @@ pub use find::Container;
 pub use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 pub use target::{ParseTargetError, Target};
-pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 
 /// The longest wait for another process that is attaching the same container.
 const ATTACH_LOCK_TIMEOUT: Duration = Duration::from_secs(5);

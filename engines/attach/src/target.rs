@@ -9,8 +9,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 use weft_api::ContainerId;
-
-use super::find::process_of;
+use weft_api::endpoint::Owner;
 
 /// A container as the user names it on the command line.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -99,6 +98,12 @@ fn is_docker_name(text: &str) -> bool {
 
 /// The directory in which `ip netns add` mounts named network namespaces.
 pub const NETNS_DIR: &str = "/run/netns";
+
+/// Extracts the PID and the start time from the id of a process.
+pub(crate) fn process_of(id: &ContainerId) -> Option<(u32, u64)> {
+    let (pid, start) = Owner::Process.key(id.as_str())?.split_once('-')?;
+    Some((pid.parse().ok()?, start.parse().ok()?))
+}
 
 #[cfg(test)]
 mod tests {

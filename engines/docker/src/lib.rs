@@ -14,6 +14,7 @@ pub mod adopt;
 pub mod compose_folder;
 pub mod discovery;
 pub mod driver;
+mod driver_name;
 mod files;
 pub mod managed;
 mod names;

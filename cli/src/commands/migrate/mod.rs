@@ -31,6 +31,13 @@ mod weave_net;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
+use weft_api::Client;
+use weft_api::codes::Code;
+use weft_linux::Netlink;
+use weft_terminal::caller::{Caller, CommandResult};
+use weft_terminal::output::{count, with_causes};
+use weft_wire::weave::BRIDGE;
+
 use first_host::FirstHost;
 use installation::{Installation, open_docker};
 use plan::{Phase, Plan};
@@ -38,12 +45,6 @@ use record::{Journal, Record};
 use settings::Settings;
 use snapshot::{WeaveSnapshot, WeftSnapshot, Workloads};
 use weave_net::ips;
-use weft_api::Client;
-use weft_api::codes::Code;
-use weft_linux::Netlink;
-use weft_terminal::caller::{Caller, CommandResult};
-use weft_terminal::output::{count, with_causes};
-use weft_wire::weave::BRIDGE;
 
 /// The name of Weave Net's bridge while weft's has taken its place.
 const OLD_BRIDGE: &str = "weave-old";

@@ -15,10 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
-use certificate::Membership;
 use clap::Args;
-use docker::remove_plugin;
-pub(super) use docker::stop_plugin;
 use weft_api::{CallError, Client, ContainerId, routes};
 use weft_attach::HOST_PREFIX;
 use weft_attach::list::list;
@@ -46,6 +43,9 @@ use weft_terminal::output::joined;
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::service::{self, Configuration};
+use certificate::Membership;
+use docker::remove_plugin;
+pub(super) use docker::stop_plugin;
 
 /// Leave the network and delete this host's state
 ///

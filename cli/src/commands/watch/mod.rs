@@ -12,7 +12,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use clap::Args;
-use flows::{Flow, FlowKind, Flows, Verdict};
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
@@ -24,6 +23,7 @@ use weft_terminal::output::{micros, ms, with_causes};
 use crate::commands::capture::frames::{Detail, Frames};
 use crate::commands::{ping, policy};
 use crate::lookup::{Names, Resolved, host_instead_of_container_message};
+use flows::{Flow, FlowKind, Flows, Verdict};
 
 /// Show connections of this host's containers as they begin, and why any fail
 ///

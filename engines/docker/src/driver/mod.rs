@@ -50,6 +50,14 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use thiserror::Error;
+use tokio::time::timeout;
+use weft_api::{CallError, Client};
+use weft_attach::calls::hint;
+use weft_attach::docker_client::model::Network;
+use weft_linux::NetlinkError;
+
+pub use crate::driver_name::{DRIVER, is_our_driver};
 use address_book::BookFile;
 pub use address_book::{ADDRESS_BOOK_FILE, former_addresses};
 pub(crate) use adopt::adopt_endpoint;
@@ -69,37 +77,14 @@ pub(crate) use reserved_addresses::addresses_in_use;
 pub(crate) use restoration::Containers;
 pub use swarm::Role;
 pub use tenure::{EXIT_TIMEOUT, Tenure};
-use thiserror::Error;
-use tokio::time::timeout;
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
 pub(crate) use upkeep::{Upkeep, needed};
-use weft_api::{CallError, Client};
-use weft_attach::calls::hint;
-use weft_attach::docker_client::model::Network;
-use weft_linux::NetlinkError;
 
 /// The time limit for each of dockerd's calls to the plugin.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The divisor of a call's time limit for shorter waits: for a router that timed out before, and for a pending pool.
 const SHORT_TIMEOUT_DIVISOR: u32 = 10;
-/// The driver's name, as in `docker network create -d weft`. Docker derives it from the name of the plugin's socket.
-pub const DRIVER: &str = "weft";
-/// The directory in which dockerd looks for plugin sockets.
-const PLUGIN_DIR: &str = "/run/docker/plugins";
-
-/// Returns whether a Docker driver name refers to this plugin: it starts with `weft`, or its socket is a symbolic link
-/// to weft's.
-pub fn is_our_driver(name: &str) -> bool {
-    if name.starts_with(DRIVER) {
-        return true;
-    }
-    if name.contains('/') {
-        return false;
-    }
-    let socket = Path::new(PLUGIN_DIR).join(format!("{name}.sock"));
-    std::fs::read_link(socket).is_ok_and(|target| target.ends_with("weft.sock"))
-}
 
 /// Returns whether a network has the IPAM driver for Docker's own bridges.
 pub(crate) fn is_bridged(network: &Network) -> bool {

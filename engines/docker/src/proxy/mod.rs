@@ -29,16 +29,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use held_socket::{HeldSocket, Loss};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use listener::Stream;
-pub use listener::{Endpoint, Listener, TlsFiles};
-pub use options::{CreateOptions, HostNames};
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
@@ -48,6 +44,11 @@ use tracing::{debug, info, warn};
 use weft_api::{CallError, Client, routes};
 use weft_attach::docker_client::{Body, full};
 pub use weft_attach::docker_client::{Daemon, DaemonError};
+
+use held_socket::{HeldSocket, Loss};
+use listener::Stream;
+pub use listener::{Endpoint, Listener, TlsFiles};
+pub use options::{CreateOptions, HostNames};
 
 /// The reason why the proxy failed a request.
 #[derive(Debug, Error)]

@@ -20,7 +20,7 @@ use super::files::{self, HOSTS, RESOLV_CONF};
 use super::hosts::with_own_name;
 use super::record::{DockerNetwork, Record};
 use super::resolv_conf::with_resolver;
-use crate::driver::is_our_driver;
+use crate::driver_name::is_our_driver;
 
 /// Returns the failed call to the router that caused an error, if there is one.
 pub(super) fn failed_call(error: &anyhow::Error) -> Option<&CallError> {

@@ -33,12 +33,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, anyhow, ensure};
-pub(crate) use attach_at_start::address_timeout;
-pub use bundle::Bundle;
-use command::RuncCommand;
 use weft_api::values::one_line;
 
 use crate::files::io_error_context;
+pub(crate) use attach_at_start::address_timeout;
+pub use bundle::Bundle;
+use command::RuncCommand;
 
 /// The program name under which weft acts as an OCI runtime.
 pub const NAME: &str = "weft-runc";

@@ -15,17 +15,17 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-pub use file::settings;
-use file::{BACKUP_SUFFIX, File};
-use resolver::ResolverRecord;
-pub use resolver::{Resolver, domains_of_host, servers_of_host};
 use serde_json::{Map, Value, json};
-pub use users::users_of_runtime;
 use weft_linux::system::files;
 
 use crate::files::{io_error_context, take_object, with_name_suffix};
 use crate::proxy::{RUNTIME, is_runc};
 use crate::runtime::NAME;
+pub use file::settings;
+use file::{BACKUP_SUFFIX, File};
+use resolver::ResolverRecord;
+pub use resolver::{Resolver, domains_of_host, servers_of_host};
+pub use users::users_of_runtime;
 
 /// The settings that `weft setup docker` puts into dockerd's configuration.
 #[derive(Debug, Clone, Copy)]
