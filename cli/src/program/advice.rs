@@ -58,7 +58,7 @@ fn commands_are_found_wherever_a_shell_would_run_them() {
 }
 
 /// The files that define or list Weave Net's spellings, which the help hides.
-const EXPLAIN_SPELLINGS: [&str; 2] = ["weave/commands.rs", "docs/reference/weave.md"];
+const EXPLAIN_SPELLINGS: [&str; 2] = ["commands/weave.rs", "docs/reference/weave.md"];
 
 /// Returns whether a command line names a command that the help does not list.
 fn is_hidden(definition: &clap::Command, command: &str) -> bool {
