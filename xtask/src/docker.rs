@@ -62,10 +62,10 @@ pub(crate) fn test(options: &Options) -> Result<(), String> {
     };
     // `cargo xtask docker-bench` runs that measurement.
     let filter = format!("{chosen} - test(/^overhead::/)");
-    if !nextest::matches_any(&filter)? {
+    if nextest::matching(&filter)?.is_empty() {
         return Err("no scenario has such a name".to_owned());
     }
-    nextest::run_with_needs(&filter, variables)
+    nextest::run_all(&filter, variables)
 }
 
 /// Unpacks a major version of Docker from the Debian release that ships it, and returns the folder.

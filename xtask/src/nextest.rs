@@ -64,8 +64,8 @@ pub(crate) fn filter_of_list(list: &str) -> Result<String, String> {
     let text = fs::read_to_string(&path).map_err(failed_at(&path))?;
     let names: Vec<&str> = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let filter = filter_of_names(names.iter().copied());
-    let tests = with_needs(&filter)?;
-    match names.iter().find(|name| !tests.iter().any(|test| test.name == **name)) {
+    let found = matching(&filter)?;
+    match names.iter().find(|name| !found.iter().any(|found| found == *name)) {
         Some(unknown) => Err(format!("{list} names {unknown}, but there is no such test")),
         None => Ok(filter),
     }
@@ -119,21 +119,31 @@ pub(crate) fn run_without_needs(filter: &str) -> Result<(), String> {
     run(nextest("run", filter)?.arg("--profile=without-needs"))
 }
 
-/// Meets the needs of the tests that match a filter and have some, and runs them. Names those that cannot run here.
-pub(crate) fn run_with_needs(filter: &str, variables: Variables) -> Result<(), String> {
+/// Runs the tests with needs that match a filter.
+pub(crate) fn run_with_needs(filter: &str) -> Result<(), String> {
+    meet_needs_and_run(filter, "--run-ignored=only", Vec::new())
+}
+
+/// Runs all tests that match a filter, with these variables.
+pub(crate) fn run_all(filter: &str, variables: Variables) -> Result<(), String> {
+    meet_needs_and_run(filter, "--run-ignored=all", variables)
+}
+
+/// Runs the tests whose needs this machine can meet, and names the others.
+fn meet_needs_and_run(filter: &str, run_ignored: &str, variables: Variables) -> Result<(), String> {
     let tests = with_needs(filter)?;
     let provisions = Provisions::make(tests.iter().flat_map(|test| test.needs.iter().copied()));
     let left_out: Vec<(&str, Need)> =
         tests.iter().filter_map(|test| Some((test.name.as_str(), provisions.first_unmet(&test.needs)?))).collect();
     let runnable = format!("({filter}) - {}", filter_of_names(left_out.iter().map(|(name, _)| *name)));
-    let outcome =
-        run(nextest("run", &runnable)?.arg("--run-ignored=only").envs(variables).envs(provisions.variables.clone()));
+    let outcome = run(nextest("run", &runnable)?.arg(run_ignored).envs(variables).envs(provisions.variables.clone()));
     outcome.and(provisions.report(&left_out))
 }
 
-/// Returns whether any test matches a filter.
-pub(crate) fn matches_any(filter: &str) -> Result<bool, String> {
-    Ok(!stdout_of(nextest("list", filter)?.args(["--run-ignored=all", "--message-format=oneline"]))?.is_empty())
+/// Returns the names of all tests that match a filter.
+pub(crate) fn matching(filter: &str) -> Result<Vec<String>, String> {
+    let list = stdout_of(nextest("list", filter)?.args(["--run-ignored=all", "--message-format=oneline"]))?;
+    Ok(list.lines().filter_map(|line| line.split_once(' ')).map(|(_program, name)| name.to_owned()).collect())
 }
 
 fn run(nextest: &mut Command) -> Result<(), String> {

@@ -25,7 +25,7 @@ pub struct Selection {
 pub(crate) fn run(selection: &Selection) -> Result<(), String> {
     nextest::build("")?;
     let filter = selection.filter()?;
-    if !nextest::matches_any(&filter)? {
+    if nextest::matching(&filter)?.is_empty() {
         return Err("no test has such a name; `cargo xtask docker WORD` runs those with Docker".to_owned());
     }
     let without_needs = nextest::run_without_needs(&filter);
@@ -39,7 +39,7 @@ pub(crate) fn run(selection: &Selection) -> Result<(), String> {
 
 /// Runs the selected tests that have needs, without cargo.
 pub(crate) fn run_built(selection: &Selection) -> Result<(), String> {
-    nextest::run_with_needs(&selection.filter()?, Vec::new())
+    nextest::run_with_needs(&selection.filter()?)
 }
 
 /// Builds weft as the tests do, and returns its path. Naming any test gives the dependencies the features that they
