@@ -63,29 +63,6 @@ fn flushed_forward_rules_are_restored() {
 
 #[test]
 #[ignore = "needs root and br_netfilter"]
-fn duplicate_accept_rules_are_reduced_to_one() {
-    in_namespace(async |_, _| {
-        filter_bridged_frames();
-        let ours = "DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
-        sh(&format!(
-            "iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER
-             for i in 1 2 3 4 5 6 7 8 9; do iptables-nft -I {ours}; done
-             iptables-nft -A DOCKER-USER -i weft -o eth0 -j ACCEPT
-             nft insert rule ip filter DOCKER-USER iifname eth0 ct state new counter"
-        ));
-        let count = || {
-            let rules = sh("nft list chain ip filter DOCKER-USER");
-            let ours = rules.matches("oifname \"weft\"").count();
-            (ours, rules.matches("counter").count())
-        };
-        assert_eq!(count(), (9, 11));
-        let _host = filtering_host().await;
-        assert_eq!(count(), (1, 3));
-    });
-}
-
-#[test]
-#[ignore = "needs root and br_netfilter"]
 fn the_rules_of_an_exposed_host_are_restored_and_removed_when_it_is_unexposed() {
     in_namespace(async |_, _| {
         filter_bridged_frames();

@@ -87,7 +87,8 @@ fn the_route_to_containers_stays_out_of_the_main_table_and_outlasts_a_restart() 
         sh("ip link add eth0 up type veth peer name far; ip link set far up; ip address add 192.0.2.1/24 dev eth0
             ip route add default dev eth0");
         set(&mut host, true).await;
-        until("the host keeps its own route", async || sh("ip route get 10.33.0.5").contains("eth0")).await;
+        until("the gateway is open", async || ip("address show dev weft").contains("10.32.0.9/12")).await;
+        assert!(sh("ip route get 10.33.0.5").contains("eth0"));
         let marked = "ip route get 10.33.0.5 mark 0x8000000";
         until("marked packets reach containers", async || sh(marked).contains("weft table 6784")).await;
 
