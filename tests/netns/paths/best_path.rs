@@ -48,7 +48,7 @@ fn a_connection_survives_fallback_to_tcp_restarts_and_the_return_to_udp() {
     let stream = lab.helper("c1", &["flow", &c2, "7000"]);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
     wait_for_transport(&lab, true);
-    for command in [&["status"][..], &["host", "list"], &["ping", "c2"], &["check"]] {
+    for command in [&["status"][..], &["host", "list"], &["trace", "netns:c1", "c2"], &["check"]] {
         let outcome = lab.exec("host1", &[&["weft"], command].concat());
         assert!(outcome.stdout.contains("open UDP port 6783"), "{command:?}: {outcome:?}");
     }
