@@ -18,6 +18,7 @@ use clap::Args;
 use weft_api::Client;
 use weft_api::roster::Change;
 use weft_daemon::state::Launched;
+use weft_docker::sockets::DockerSockets;
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
 use weft_process::program::{DETACHED, STANDING_BY};
@@ -67,7 +68,11 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
             );
         }
         announce_domain(global, &router, Flags::new())?;
+        let docker = router.settings(Flags::new()).map(|settings| DockerSockets::expected(&settings, &global.socket));
         restart_service(&router, &unit)?;
+        if let Ok(docker) = docker {
+            block_on(docker.checked())?;
+        }
         greeting::greet(global, Launched::last(Path::new(DEFAULT_STATE_DIR)).is_some_and(|last| last.password));
         return Ok(Output::new(global.json).changed(true)?);
     }

@@ -51,10 +51,15 @@ impl DockerSockets {
         let _ = timeout(SOCKET_OPEN_TIMEOUT, all).await;
     }
 
-    /// Waits until all sockets are open, and then until Docker has the network `weft` or the failure is known. The
-    /// second wait is short, since dockerd may hang.
+    /// Waits until all sockets are open, and then until the plugin has [checked](Self::checked) Docker.
     pub async fn network(&self) {
         self.open().await;
+        self.checked().await;
+    }
+
+    /// Waits until Docker has the network `weft` or the failure is known, and the router has the plugin's warnings. The
+    /// wait is short, since dockerd may hang.
+    pub async fn checked(&self) {
         if let Some(plugin) = &self.plugin {
             let _ = timeout(DOCKER_NETWORK_TIMEOUT, ask_for_network(plugin)).await;
         }

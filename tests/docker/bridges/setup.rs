@@ -46,6 +46,8 @@ fn a_project_on_the_driver_fails_the_check_and_moves_only_when_asked_with_its_vo
     for project in ["shop", "stage"] {
         wait_for_advice_to_move(&bed, project);
     }
+    let said = bed.sh(HOST, "weft restart 2>&1");
+    assert!(said.contains("project shop") && said.contains("--move"), "an upgrade must say so at once: {said}");
 
     let notes = within(&bed, HOST, "shop", "weft setup compose --move");
     assert!(notes.contains(", in place of 10.68.") && notes.contains("restarts db, web"), "{notes}");

@@ -133,8 +133,13 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
         termination::ignore_interruptions()?;
     }
     let report = background::start(&global.socket, settings, password)?;
-    let _ = block_on(DockerSockets::expected(settings, &global.socket).network());
+    let docker = DockerSockets::expected(settings, &global.socket);
+    let _ = block_on(docker.network());
     let service_note = becomes_service.then(|| boot::hand_over(settings, password));
+    if becomes_service {
+        // The service is a new router again, which has yet to learn the plugin's warnings.
+        let _ = block_on(docker.checked());
+    }
     print_started(global, settings, is_certified, report)?;
     greeting::greet(global, password.is_some());
     let mut output = Output::new(global.json);

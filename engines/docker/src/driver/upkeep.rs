@@ -22,7 +22,8 @@ use super::released::ReleasedAddresses;
 use super::reserved_addresses::{DockerStatus, STARTING_SILENCE};
 use super::{Containers, Leases, Plugin, is_our_driver, known, lock};
 
-/// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created.
+/// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created,
+/// and the router knows the faults of the gateway bridge and of the projects.
 pub const READY: &str = "Weft.Ready";
 /// The interval between periodic checks of Docker's networks and the swarm's addresses.
 const NETWORK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -148,11 +149,11 @@ impl<'a> Upkeep<'a> {
             }
             let is_settled = self.check_network(docker, &mut last_logged).await;
             self.plugin.gateway_bridge.check(docker, self.router(), self.docker_network.is_some()).await;
-            if is_settled {
-                self.plugin.checks.finished.send_modify(|count| *count += 1);
-            }
             if let Err(error) = known::report_projects(docker, self.router()).await {
                 debug!(%error, "the networks of Compose projects cannot be reported");
+            }
+            if is_settled {
+                self.plugin.checks.finished.send_modify(|count| *count += 1);
             }
             if let Err(error) = self.plugin.check_bridges(docker).await {
                 debug!(%error, "Docker's bridges cannot be checked");
