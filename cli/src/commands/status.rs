@@ -41,7 +41,7 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Comma
             let hosts = host::table(&host::with_roster(&caller.client, &report).await?).text(true);
             output.show(&report, |report, paint| status::terminal::overview(report, &hosts, paint))
         }
-        None => output.show(&report, |report, paint| status::overview(report, paint)),
+        None => output.show(&report, status::overview),
         Some(StatusPart::Connections) if weave::is_called_as_weave() => {
             output.show(&*router.connections, |all, _| weave::status::connections(all))
         }

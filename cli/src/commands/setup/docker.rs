@@ -261,8 +261,8 @@ async fn reload_without_runtime(
     dockerd.reload().context(NOT_RELOADED)?;
     let started = Instant::now();
     while started.elapsed() < RELOAD_TIMEOUT {
-        let known = knows_runtime(&daemon).await?;
-        if !has_runtime_as_default(&daemon).await? && known == kept {
+        let known = knows_runtime(daemon).await?;
+        if !has_runtime_as_default(daemon).await? && known == kept {
             return Ok(if kept { None } else { Some(RUNTIME_REMOVED) });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
