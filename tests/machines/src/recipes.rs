@@ -77,6 +77,8 @@ fn change_range(machines: &[Machine<'_>; 2]) -> Result<(), String> {
 
 fn firewalls(machines: &[Machine<'_>; 2], manual: &Manual) -> Result<(), String> {
     let [first, second] = machines;
+    // A firewall sees the frames between containers only with this, which is on wherever Docker has loaded its module.
+    in_parallel(machines, |machine| machine.sh("sysctl net.bridge.bridge-nf-call-iptables=1"))?;
     first.sh("ufw allow 22/tcp; ufw allow 8000/tcp; ufw --force enable")?;
     // firewalld's calls over D-Bus can time out on an emulated processor.
     second.wait("firewalld runs", TIMEOUT, "systemctl start firewalld; firewall-cmd --state")?;
