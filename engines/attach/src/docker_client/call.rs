@@ -37,7 +37,7 @@ pub struct Call<'a> {
 }
 
 impl Daemon {
-    /// Prepares a call. `target` is a path and maybe a query, percent-encoded already: see [`escape`].
+    /// Prepares a call. `target` is a path and maybe a query, percent-encoded already: see `escape`.
     pub fn call(&self, method: Method, target: &str) -> Call<'_> {
         Call {
             daemon: self,
