@@ -244,9 +244,9 @@ impl Model<'_> {
         let is_open =
             self.all.iter().filter_map(|found| found.label("weft.service")).any(|name| !served.contains(name));
         let checked = self.site.run(1, "weft check");
-        // An upgraded host is right to ask for a new gateway bridge. The last line is a summary.
+        // A host is right to ask that the project blog be moved off the driver. The last line is a summary.
         let mut problems = checked.stdout.lines().rev().skip(1).filter(|line| !line.starts_with("note: "));
-        let is_green = checked.stderr.is_empty() && problems.all(|line| line.contains("169.254.128.0/20"));
+        let is_green = checked.stderr.is_empty() && problems.all(|line| line.contains("project blog is on"));
         let is_right = if checked.code == Some(0) || is_green { wanted == served } else { wanted != served || is_open };
         (!is_right).then(|| Complaint::new("check", format!("{}{}", checked.stdout, checked.stderr)))
     }
