@@ -50,8 +50,7 @@ pub(crate) const RELEASE: &[Part] = &[
     Part { task: "machines --stock", reads: &[MACHINES, &["tests/edge"]] },
     Part { task: "machines --tests", reads: &[MACHINES, SUPPORT, &["tests/netns"]] },
     Part { task: "kubernetes --proxy iptables", reads: KUBERNETES },
-    // Only the steps whose traffic passes the rules of kube-proxy.
-    Part { task: "kubernetes --proxy nftables ClusterIP,deny,load,restarts,uninstall,Services", reads: KUBERNETES },
+    Part { task: "kubernetes --proxy nftables", reads: KUBERNETES },
 ];
 
 /// The pages whose commands the machines run, in the order in which they are searched.
