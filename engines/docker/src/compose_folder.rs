@@ -121,6 +121,7 @@ fn read_only_calls() -> Router<Client> {
         .route(routes::NETWORK, get(async |router: State<Client>| pass_on(router.network().await)))
         .route(routes::PROJECT_NETWORKS, get(async |router: State<Client>| pass_on(router.project_networks().await)))
         .route(routes::COMPOSE_SERVICES, get(async |router: State<Client>| pass_on(router.compose_services().await)))
+        .route(routes::COPIES, get(async |router: State<Client>| pass_on(router.copies().await)))
         .route(routes::STATUS, get(async |router: State<Client>| pass_on(router.status().await)))
 }
 

@@ -27,6 +27,13 @@ pub struct Placement {
     /// The services that get the discovery socket in place of Docker's.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub discovery: BTreeSet<String>,
+    /// The storage that all hosts share, as `--shared` has declared it: volumes by their names in the project's file,
+    /// and folders by their paths, which begin with `./` within the project's folder and with `/` outside it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared: BTreeSet<String>,
+    /// The services that the setup has left without hosts; `None` if the release that wrote the file did not list them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unplaced: Option<BTreeSet<String>>,
 }
 
 impl Placement {

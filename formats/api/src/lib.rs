@@ -37,6 +37,7 @@ pub mod discovery;
 pub mod endpoint;
 pub mod gateway;
 pub mod gateway_bridge;
+pub mod home;
 pub mod inspection;
 pub mod manifest;
 pub mod monitoring;

@@ -109,6 +109,10 @@ pub const BYPASSES: &str = "/bypasses";
 pub const PROJECT_NETWORKS: &str = "/project-networks";
 /// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `GET`: those of all hosts.
 pub const COMPOSE_SERVICES: &str = "/compose-services";
+/// `PUT`: a [`CopiesReport`](crate::home::CopiesReport); `GET`: a list of [`DataCopy`](crate::home::DataCopy).
+pub const COPIES: &str = "/copies";
+/// `POST` with [`Take`](crate::home::Take): nothing.
+pub const HOMES: &str = "/homes";
 /// `PUT`: changes of this host's containers, for discovery.
 pub const DISCOVERY: &str = "/discovery";
 /// `GET`: the containers of all hosts for discovery, or `null` if they keep this version for some seconds.

@@ -10,6 +10,7 @@ mod discovery;
 pub mod model;
 mod names;
 mod process;
+pub mod storage;
 pub(crate) mod swarm;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -80,9 +80,18 @@ objects! {
 
     struct Mount {
         kind: String = "Type",
+        name: String = "Name",
         is_writable: bool = "RW",
         source: PathBuf = "Source",
         destination: PathBuf = "Destination",
+    }
+
+    /// The response to `GET /volumes/NAME`.
+    struct Volume {
+        scope: String = "Scope",
+        mountpoint: PathBuf = "Mountpoint",
+        options: BTreeMap<String, String> = "Options",
+        labels: BTreeMap<String, String> = "Labels",
     }
 
     struct Health {

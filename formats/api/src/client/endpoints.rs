@@ -7,6 +7,7 @@ use crate::compose::ComposeService;
 use crate::container_fault::ContainerFault;
 use crate::discovery;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
+use crate::home::{CopiesReport, DataCopy, Take};
 use crate::project::{DockerBridge, ProjectNetwork};
 use crate::{ContainerId, gateway_bridge, routes};
 
@@ -59,6 +60,21 @@ impl Client {
     /// Returns the Compose services of all hosts, sorted by project, service and host.
     pub async fn compose_services(&self) -> Called<Vec<ComposeService>> {
         self.get(routes::COMPOSE_SERVICES).await
+    }
+
+    /// Reports what this host's Docker has of services with data.
+    pub async fn report_copies(&self, report: &CopiesReport) -> Called<()> {
+        self.send(Method::PUT, routes::COPIES, Some(report)).await
+    }
+
+    /// Returns the data that all hosts have of Compose services, sorted by project, service and host.
+    pub async fn copies(&self) -> Called<Vec<DataCopy>> {
+        self.get(routes::COPIES).await
+    }
+
+    /// Makes this host the home of a service.
+    pub async fn take_home(&self, take: &Take) -> Called<()> {
+        self.send(Method::POST, routes::HOMES, Some(take)).await
     }
 
     /// Makes the router join these bridges of Docker, and leave all others.

@@ -31,6 +31,13 @@ pub fn read_from(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Returns whether a path is on a file system that other machines can mount too.
+pub fn is_on_network_file_system(path: &Path) -> bool {
+    // The magic numbers of NFS, CIFS, SMB 2 and Ceph, from `linux/magic.h`.
+    const KINDS: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
+    rustix::fs::statfs(path).is_ok_and(|found| KINDS.contains(&found.f_type.into()))
+}
+
 /// Deletes a file, if it exists.
 pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
