@@ -2,12 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Not;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
 /// The file with a project's [`Placement`], relative to the project's folder.
 pub const PLACEMENT_FILE: &str = ".weft/placement.json";
+/// The names of the override file. Compose loads only the first that exists, whatever the main file is called.
+pub const OVERRIDE_FILES: [&str; 4] =
+    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
+/// The comment in front of the lines that make Compose load weft's files, in the override file or in `.env`.
+pub const HOOK_COMMENT: &str = "# Added by `weft setup compose`.";
+/// The label with the name of the Compose project of a container or a network.
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// The label with the name of the Compose service of a container.
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// The folders that describe a host, and hold no data of an application.
 const SYSTEM_FOLDERS: [&str; 8] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/lib/docker", "/var/log", "/var/run"];
 
@@ -61,15 +72,27 @@ pub struct ComposeService {
     pub containers: BTreeMap<String, State>,
     /// The hosts of the service according to this host's files; `None` if it is not placed.
     pub placed_on: Option<Hosts>,
-    /// True if the containers can write to a volume, or to a folder of the host.
-    pub has_data: bool,
+    /// True if the service is newer than the placement, which neither gives it hosts nor leaves it without.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_new: bool,
+    /// The checksum of the deployment for which the service has last run as a job, if that run has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completed: Option<JobChecksum>,
     /// The project's bridges that the containers run on, and that weft does not join.
     pub local_networks: BTreeSet<String>,
     /// A checksum of the project's first file, if it can be read.
     pub file: Option<String>,
     /// A checksum of the project's placement, if it has one.
     pub placement: Option<String>,
-    /// The nickname of the host. The router that answers fills in this field and the following ones.
+    /// True if the project's folder has weft's files, but not the lines that make Compose load them.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub lacks_hook: bool,
+    /// True if the containers can write to storage of their host. The router fills in this field and the following ones.
+    pub has_data: bool,
+    /// True if the containers get no clients, because the host is not the service's home.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_closed: bool,
+    /// The nickname of the host.
     pub host: String,
     /// True if the host is unreachable, so that this is the last known state.
     pub down: bool,
@@ -83,10 +106,39 @@ impl ComposeService {
         !self.down && self.containers.values().any(|state| state.is_running())
     }
 
+    /// Returns whether the service is a job that has succeeded, and whose containers have been removed since.
+    pub fn is_pruned_job(&self) -> bool {
+        self.containers.is_empty() && self.completed.is_some()
+    }
+
     /// Returns whether the host is one of these.
     pub fn is_on(&self, hosts: &Hosts) -> bool {
         hosts.contains(&self.host.to_lowercase())
     }
+}
+
+/// What a job does in one deployment, as checksums that are the same on all hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobChecksum {
+    /// The checksum of the job's settings, as Compose resolves them.
+    pub settings: String,
+    /// The digests that registries have for the job's image; none if the host has not pulled it.
+    pub image: BTreeSet<String>,
+    /// The checksums of what Git has of the job's folders: by their paths in the container, and under `build` that from
+    /// which its image is built.
+    pub sources: BTreeMap<String, String>,
+}
+
+/// The announcement that Compose is about to run a job on this host. The plugin's `POST /jobs` takes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRun {
+    /// The name of the project.
+    pub project: String,
+    /// The name of the job's service.
+    pub service: String,
+    /// What the job is about to do.
+    pub checksum: JobChecksum,
 }
 
 /// The state of a container, with the result of its health check.
@@ -110,12 +162,14 @@ pub enum State {
     Restarting,
     /// The container has ended with this exit code.
     Exited(u8),
+    /// Docker does not answer, so the container may have ended.
+    Unknown,
 }
 
 impl State {
     /// Returns whether the container has processes.
     pub const fn is_running(self) -> bool {
-        !matches!(self, Self::Created | Self::Restarting | Self::Exited(_))
+        !matches!(self, Self::Created | Self::Restarting | Self::Exited(_) | Self::Unknown)
     }
 }
 
@@ -129,9 +183,16 @@ impl fmt::Display for State {
             Self::Unhealthy => "unhealthy",
             Self::Paused => "paused",
             Self::Restarting => "restarting",
+            Self::Unknown => "unknown",
             Self::Exited(code) => return write!(f, "exited({code})"),
         })
     }
+}
+
+/// Returns a checksum of a text, whatever its line endings. Hosts compare it, so it must be the same in every release.
+pub fn checksum(text: &[u8]) -> String {
+    let bytes = Vec::from_iter(text.iter().copied().filter(|byte| *byte != b'\r'));
+    format!("{:016x}", SipHasher13::new().hash(&bytes))
 }
 
 /// Returns whether a bind mount from this path gives a container a part of the host's system, such as Docker's socket.

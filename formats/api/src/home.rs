@@ -55,12 +55,21 @@ pub struct LocalCopy {
     pub placed_on: Hosts,
     /// The storage that the containers can write to, and that no other host sees.
     pub storage: BTreeSet<Storage>,
+    /// True if one of the containers has ever been started.
+    pub has_run: bool,
     /// True if one of the containers runs.
     pub is_running: bool,
     /// The subnets of the containers' networks.
     pub subnets: BTreeSet<Cidr>,
     /// The MACs of the running containers.
     pub macs: BTreeSet<MacAddr>,
+}
+
+impl LocalCopy {
+    /// Returns whether this is a copy of that service.
+    pub fn is_of(&self, project: &str, service: &str) -> bool {
+        self.project == project && self.service == service
+    }
 }
 
 /// One host's data of a service, as the network remembers it. `GET /copies` gives a list of all.
@@ -78,8 +87,8 @@ pub struct DataCopy {
     pub role: Role,
     /// The storage that the copy had when it last had a container.
     pub storage: BTreeSet<Storage>,
-    /// The time of the last take, in Unix seconds, if the service ever was taken.
-    pub taken: Option<u64>,
+    /// True if a container has run on that storage.
+    pub has_run: bool,
     /// True if the host is the one that answers.
     pub is_local: bool,
     /// True if the host has a scope, so that its word must not hold up other hosts.
@@ -87,6 +96,11 @@ pub struct DataCopy {
 }
 
 impl DataCopy {
+    /// Returns whether this is a copy of that service.
+    pub fn is_of(&self, project: &str, service: &str) -> bool {
+        self.project == project && self.service == service
+    }
+
     /// Returns whether the host is one of these.
     pub fn is_on(&self, hosts: &Hosts) -> bool {
         hosts.contains(&self.host.to_lowercase())

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use weft_wire::NetworkKey;
 
 use crate::Cidr;
+use crate::compose::PROJECT_LABEL;
 
 /// The subdomain that holds the DNS records of all [`Claim`]s.
 pub const CLAIMS: &str = "_compose";
@@ -20,12 +21,11 @@ pub const CLAIM_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// The name of the [`ProjectNetwork`] that lists the routes of a host which new projects must avoid.
 pub const HOST_NETWORK: &str = "host";
 
-const COMPOSE_LABEL: &str = "com.docker.compose.project";
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// Returns the Compose project or swarm stack of a container with these labels, in the form of one DNS label.
 pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
-    let project = labels.get(COMPOSE_LABEL).or(labels.get(STACK_LABEL))?;
+    let project = labels.get(PROJECT_LABEL).or(labels.get(STACK_LABEL))?;
     if project.is_empty() {
         return None;
     }

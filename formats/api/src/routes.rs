@@ -107,8 +107,13 @@ pub const POLICIES_DENIED: &str = "/policies/denied";
 pub const BYPASSES: &str = "/bypasses";
 /// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork); `GET`: those of all hosts.
 pub const PROJECT_NETWORKS: &str = "/project-networks";
-/// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `GET`: those of all hosts.
+/// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `DELETE`: their states are unknown; `GET`: those
+/// of all hosts.
 pub const COMPOSE_SERVICES: &str = "/compose-services";
+/// `POST` with [`JobRun`](crate::compose::JobRun), on the plugin's socket for Compose: nothing.
+pub const JOBS: &str = "/jobs";
+/// `GET`, on the plugin's socket for Compose: the id and the name of the host's Docker, as one text.
+pub const DOCKER: &str = "/docker";
 /// `PUT`: a [`CopiesReport`](crate::home::CopiesReport); `GET`: a list of [`DataCopy`](crate::home::DataCopy).
 pub const COPIES: &str = "/copies";
 /// `POST` with [`Take`](crate::home::Take): nothing.

@@ -23,6 +23,8 @@ pub const STOPPING: &str = "stopping";
 pub const DRAINED: &str = "drained";
 /// The value of [`HEALTH_LABEL`] for a container of `docker compose run`, which is a backend of no service.
 pub const ONE_OFF: &str = "one-off";
+/// The value of [`HEALTH_LABEL`] for a container that gets no clients, because its host is not its service's home.
+pub const NOT_AT_HOME: &str = "not-at-home";
 /// The label by which a container declares the service that it serves.
 pub const NAME_LABEL: &str = "weft.service";
 /// The label with the ports of the service that a container declares, such as `80:8080,53/udp`.

@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client};
-use crate::compose::ComposeService;
+use crate::compose::{ComposeService, JobRun};
 use crate::container_fault::ContainerFault;
 use crate::discovery;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
@@ -60,6 +60,21 @@ impl Client {
     /// Returns the Compose services of all hosts, sorted by project, service and host.
     pub async fn compose_services(&self) -> Called<Vec<ComposeService>> {
         self.get(routes::COMPOSE_SERVICES).await
+    }
+
+    /// Reports that this host's Docker does not answer, so that the states of its services are unknown.
+    pub async fn doubt_compose_services(&self) -> Called<()> {
+        self.send(Method::DELETE, routes::COMPOSE_SERVICES, None::<&()>).await
+    }
+
+    /// Tells the plugin that Compose is about to run a job.
+    pub async fn announce_job(&self, run: &JobRun) -> Called<()> {
+        self.send(Method::POST, routes::JOBS, Some(run)).await
+    }
+
+    /// Asks the plugin for the id and the name of its Docker.
+    pub async fn docker_identity(&self) -> Called<String> {
+        self.get(routes::DOCKER).await
     }
 
     /// Reports what this host's Docker has of services with data.

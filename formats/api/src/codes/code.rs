@@ -291,6 +291,10 @@ codes! {
         ServiceMisplaced = "service_misplaced",
         /// A Compose service has separate data on several hosts.
         ServiceDataSplit = "service_data_split",
+        /// A copy of a Compose service with data runs on a host that is not its home, and gets no clients.
+        ServiceNotAtHome = "service_not_at_home",
+        /// A Compose service that is newer than the placement runs on several hosts.
+        ServiceUnplaced = "service_unplaced",
         /// A backend does not listen on its service's target port.
         NoListener = "no_listener",
         /// Two services publish the same port.
