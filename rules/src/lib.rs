@@ -37,6 +37,7 @@ pub use report::{
 };
 pub use service::ServiceRules;
 pub use tables::expose::{Exposed, Masqueraded};
+pub use tables::fence::Fence;
 pub use tables::host_ports::HostPort;
 
 /// The maximum size in bytes of the manifest of a policy, service or gateway, so that it fits one gossip message.
@@ -83,6 +84,8 @@ pub struct Desired {
     pub ranges: Versioned<Vec<weft_api::Cidr>>,
     /// The services that are published at the host's own addresses, on whose ports none of its programs should listen.
     pub listeners: Versioned<Vec<Arc<service::Service>>>,
+    /// The containers that get no clients, because their host is not the home of their service.
+    pub fence: Versioned<Fence>,
 }
 
 /// One field of [`Desired`], which has its own version and is reconciled on its own.
@@ -100,11 +103,12 @@ pub enum Part {
     Containers,
     Ranges,
     Listeners,
+    Fence,
 }
 
 impl Part {
     /// All parts of the desired state, in the order of the fields of [`Desired`].
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Links,
         Self::Filter,
         Self::FastDatapath,
@@ -116,6 +120,7 @@ impl Part {
         Self::Containers,
         Self::Ranges,
         Self::Listeners,
+        Self::Fence,
     ];
 }
 
@@ -134,6 +139,7 @@ impl Desired {
             Part::Containers => self.containers.version,
             Part::Ranges => self.ranges.version,
             Part::Listeners => self.listeners.version,
+            Part::Fence => self.fence.version,
         }
     }
 }

@@ -4,6 +4,7 @@ pub mod docker_bridges;
 pub mod docker_queries;
 pub mod engine_bridges;
 pub mod expose;
+pub mod fence;
 pub mod floods;
 pub mod forwarding_guard;
 pub mod gateway_bridge;

@@ -3,7 +3,7 @@
 //! ```text
 //!                  ┌─▶ links ─ bridges ─┬─▶ containers
 //!   Kernel::set ───┼─▶ fast datapath ◀──┴─▶ MACs ◀── Kernel::place
-//!                  └─▶ filter, three tables, gateways, flows, checks   all of them ──▶ Report
+//!                  └─▶ filter, four tables,  gateways, flows, checks   all of them ──▶ Report
 //! ```
 //!
 //! Each part implements `Reconcile`, and one loop in `driver` runs it. Each has a thread of its own, because the kernel
@@ -14,6 +14,7 @@ mod backoff;
 mod containers;
 mod driver;
 mod fast_datapath;
+mod fence;
 mod filter;
 mod flows;
 mod gateways;
@@ -42,7 +43,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_rules::nft::TableId;
-use weft_rules::tables::{docker_bridges, expose, router_advertisements, vxlan_guard};
+use weft_rules::tables::{docker_bridges, expose, fence::TABLE as FENCE, router_advertisements, vxlan_guard};
 use weft_rules::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
@@ -57,6 +58,7 @@ use crate::{Netlink, NetlinkError};
 use containers::{Containers, Notice};
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
+use fence::FenceTable;
 use filter::Filter;
 use flows::{Flows, TranslationChanged};
 use gateways::Gateways;
@@ -241,6 +243,7 @@ impl Kernel {
         kernel.start_part(Part::Flows, |all| &all.flows, |context| Flows::new(context, translation_changed)).await?;
         kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges::new).await?;
         kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
+        kernel.start_part(Part::Fence, |all| &all.fence, |_| FenceTable::new()).await?;
         let translation_changed = kernel.translation_changed.clone();
         kernel
             .start_part(Part::Filter, |all| &all.filter, |context| Filter::new(context.netlink, translation_changed))
@@ -437,7 +440,8 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
 }
 
 /// The driver's tables on the host, except the interlock, which the kernel removes when the router exits.
-const HOST_TABLES: [TableId; 7] = [
+const HOST_TABLES: [TableId; 8] = [
+    FENCE,
     vxlan_guard::TABLE,
     expose::TABLE,
     router_advertisements::TABLE,
