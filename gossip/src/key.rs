@@ -20,6 +20,7 @@
 //!  declared/<service>               record=<json>
 //!  project/<Docker network>         the same
 //!  compose/<project/service>        the same
+//!  claim/<service and host>         the same
 //!  ingress/<addr>                   (empty)
 //!  reused/<addr>                    number=..
 //!  certificate                      certificate=..
@@ -99,6 +100,8 @@ pub enum Entry {
     ProjectNetwork(String, String),
     /// A Compose service on the peer's host: its name as `PROJECT/SERVICE`, and its description as JSON.
     ComposeService(String, String),
+    /// A host's claim to a Compose service with data: its key as `NAMESPACE/PROJECT/SERVICE/HOST`, and the claim as JSON.
+    Claim(String, String),
     /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer, with the number of the peer's request to confirm that
@@ -181,6 +184,8 @@ pub enum Topic {
     ProjectNetwork(String),
     /// The Compose service that is called `PROJECT/SERVICE`.
     ComposeService(String),
+    /// The claim to a Compose service with data that has this key.
+    Claim(String),
     /// One of the peer's ingress addresses.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer.
@@ -236,6 +241,7 @@ impl Entry {
             Self::Reused(addr, _) => Topic::Reused(*addr),
             Self::ProjectNetwork(name, _) => Topic::ProjectNetwork(name.clone()),
             Self::ComposeService(name, _) => Topic::ComposeService(name.clone()),
+            Self::Claim(key, _) => Topic::Claim(key.clone()),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -296,6 +302,7 @@ impl Entry {
             Topic::Ingress(addr) => Self::Ingress(addr),
             Topic::ProjectNetwork(name) => Self::ProjectNetwork(name, parse_record(&fields)?),
             Topic::ComposeService(name) => Self::ComposeService(name, parse_record(&fields)?),
+            Topic::Claim(key) => Self::Claim(key, parse_record(&fields)?),
             Topic::Reused(addr) => Self::Reused(addr, parsed(&fields, "number")?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
@@ -320,7 +327,10 @@ impl Entry {
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
             Self::Name { .. } | Self::Network(_) | Self::FastNetwork(_) | Self::Ingress(_) => String::new(),
-            Self::Declared(_, record) | Self::ProjectNetwork(_, record) | Self::ComposeService(_, record) => {
+            Self::Declared(_, record)
+            | Self::ProjectNetwork(_, record)
+            | Self::ComposeService(_, record)
+            | Self::Claim(_, record) => {
                 format!("record={}", escape(record))
             }
             Self::Mac(_, _, binding) => binding.to_string(),
@@ -360,6 +370,7 @@ impl Topic {
             Self::Reused(addr) => format!("reused/{addr}"),
             Self::ProjectNetwork(name) => format!("project/{}", escape(name)),
             Self::ComposeService(name) => format!("compose/{}", escape(name)),
+            Self::Claim(key) => format!("claim/{}", escape(key)),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -399,6 +410,7 @@ impl Topic {
             "reused" => rest.parse().ok().map(Self::Reused),
             "project" => unescape(rest).map(Self::ProjectNetwork),
             "compose" => unescape(rest).map(Self::ComposeService),
+            "claim" => unescape(rest).map(Self::Claim),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
                 None => return Ok(None),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tracing::info;
 use weft_api::compose::ComposeService;
 use weft_api::container_fault::ContainerFault;
+use weft_api::home::{CopiesReport, Take};
 use weft_api::inspection::Inspect;
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, gateway_bridge, roster, trust as trust_api, types as api};
@@ -46,8 +47,27 @@ impl Peer {
 
     /// Replaces the services of this host's Compose projects.
     pub fn set_compose_services(&mut self, services: Vec<ComposeService>, now: Now) -> Outcome<()> {
-        self.containers.compose_services.set_local(services, &mut self.mesh, now.instant);
+        self.containers.compose_services.set_local(services, now.instant);
         Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Records that the states of this host's Compose services are unknown.
+    pub fn doubt_compose_services(&mut self) -> Outcome<()> {
+        self.containers.compose_services.doubt_local();
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Replaces what this host's Docker has of services with data.
+    pub fn report_copies(&mut self, report: CopiesReport) -> Outcome<()> {
+        self.homes.set_report(report);
+        Ok(self.reply(Save::No, Enforce::No).with(()))
+    }
+
+    /// Makes this host the home of a service with data. The reply waits until that is on the disk.
+    pub fn take_home(&mut self, take: &Take, now: Now) -> Outcome<()> {
+        self.outbox.disk.ensure_writable()?;
+        self.homes.take(take, &self.mesh, now)?;
+        Ok(self.reply(Save::Required, Enforce::No).with(()))
     }
 
     /// Replaces the warnings about Docker's gateway bridge.

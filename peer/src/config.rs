@@ -194,6 +194,8 @@ pub enum Rule {
     Reuse,
     /// A container outside its host's scope matches no selector, and has no name.
     Scopes,
+    /// Only the home of a service with data gets clients.
+    Homes,
     /// A scoped host gets no name that a container outside its scope has.
     ScopedNames,
     /// A scoped host has the nickname of its record, and is active only for gateways and services that name it.

@@ -115,6 +115,7 @@ impl Peer {
         }
         self.containers.dry_run_labels.expire(&mut self.mesh, at);
         self.endpoints(now).expire_attaches();
+        self.homes.handle_timeout(at);
 
         if self.needs_refresh() && self.upkeep.next_refresh <= at {
             self.upkeep.next_refresh = at + REFRESH_INTERVAL;
@@ -160,6 +161,7 @@ impl Peer {
     fn maintain(&mut self, now: Now) {
         self.endpoints(now).maintain();
         self.derived.quarantines.expire(now.instant);
+        self.containers.compose_services.expire(now.instant);
         if let Some(pairing) = &mut self.pairing {
             pairing.maintain(&mut self.mesh, now);
         }
@@ -345,6 +347,7 @@ impl Peer {
                 self.trust.set_peer(peer, None, now.instant);
                 self.trust.forget_grant(peer);
                 self.containers.forget(peer);
+                self.homes.forget(peer);
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
                 self.services.forget(peer);
@@ -417,6 +420,7 @@ impl Peer {
             Entry::ComposeService(name, record) => {
                 self.containers.compose_services.set_remote(peer, name, Some(&record))
             }
+            Entry::Claim(key, record) => self.homes.set_remote(peer, key, Some(&record)),
             Entry::Reused(addr, number) => self.derived.confirmations.add(peer, addr, number),
             Entry::WantedLabels(keys) => self.containers.dry_run_labels.set(peer, Some(keys)),
             // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
@@ -448,6 +452,7 @@ impl Peer {
             Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
             Entry::ProjectNetwork(name, _) => self.containers.project_networks.set_remote(peer, name, None),
             Entry::ComposeService(name, _) => self.containers.compose_services.set_remote(peer, name, None),
+            Entry::Claim(key, _) => self.homes.set_remote(peer, key, None),
             Entry::Reused(addr, _) => self.derived.confirmations.remove(peer, addr),
             Entry::WantedLabels(_) => self.containers.dry_run_labels.set(peer, None),
             Entry::Peer(_)

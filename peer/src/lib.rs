@@ -33,6 +33,7 @@ mod failure;
 mod fleet;
 mod gateways;
 mod handover;
+mod homes;
 mod host_message;
 mod io;
 mod journal;
@@ -111,6 +112,7 @@ use self::endpoints::{AddressRequest, Attaches};
 use self::exposure::Exposure;
 use self::fleet::{Fleet, Shares};
 use self::gateways::Gateways;
+use self::homes::Homes;
 use self::journal::Journal;
 use self::kernel::Kernel;
 use self::kubernetes::Cluster;
@@ -182,6 +184,7 @@ pub struct Peer {
     mesh: Mesh,
     objects: Objects,
     containers: Containers,
+    homes: Homes,
     networks: Networks,
     exposure: Exposure,
     gateways: Gateways,
@@ -289,6 +292,7 @@ impl Peer {
         let mut peer = Self {
             objects: Objects::new(state),
             containers: Containers::new(sections, start.ports.as_ref(), &mesh, at),
+            homes: Homes::new(state.history.homes.clone(), !state.names.is_empty()),
             networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
             exposure: Exposure::new(sections),
             gateways: Gateways::default(),
@@ -429,6 +433,7 @@ impl Peer {
             (self.needs_refresh().then_some(self.upkeep.next_refresh), "refresh"),
             (self.derived.poll_timeout(), "startup grace"),
             (self.services.poll_timeout(), "lost backends"),
+            (self.homes.poll_timeout(), "new home"),
             (self.outbox.poll_timeout(now), "outbox"),
             (self.objects.poll_timeout(), "commit"),
             (self.passwords.poll_timeout(), "commit"),
@@ -474,6 +479,7 @@ impl Peer {
             mesh: &self.mesh,
             objects: &self.objects,
             containers: &self.containers,
+            homes: &self.homes,
             networks: &self.networks,
             exposure: &self.exposure,
             gateways: &self.gateways,

@@ -9,12 +9,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use weft_api::codes::Code;
 use weft_api::compose::ComposeService;
+use weft_api::home::{DataCopy, Role};
 use weft_api::monitoring::{Subject, SubjectKind};
 
 /// A fault of a project that spans hosts. Lists of hosts are separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 #[allow(missing_docs, reason = "the texts describe the variants and their fields")]
 pub enum ProjectFault {
+    #[error(
+        "the service {service} of the Compose project {project} gets no clients on {host}, because {}: {remedy}; if the data on {host} is the right one, run `weft project take {service}` there",
+        if homes.is_empty() { "clients have had other data, which was removed".to_owned() } else { format!("its home is {homes}") },
+        remedy = if homes.is_empty() { format!("remove its container and volumes on {host}") } else { format!("place it with `weft setup compose --place {service}={homes}`, give all hosts the files, and run `docker compose up -d` without -f") }
+    )]
+    NotAtHome { project: String, service: String, host: String, homes: String },
+    #[error(
+        "the folder of the Compose project {project} on {host} has .weft, but not the lines that load it, so the project runs there without weft: copy the override file or .env from where `weft setup compose` ran, with `git add -f` if Git ignores it, and run `docker compose up -d`"
+    )]
+    NoHook { project: String, host: String },
+    #[error(
+        "the service {service} of the Compose project {project} is newer than the placement, and runs on {hosts}: say where it belongs with `weft setup compose --place {service}=HOSTS`, give all hosts the files, and run `docker compose up -d`"
+    )]
+    Unplaced { project: String, service: String, hosts: String },
     #[error(
         "the network {network} of the Compose project {project} does not cross hosts: run `weft setup compose`, give all hosts its files, and run `docker compose up -d` without -f"
     )]
@@ -25,15 +40,15 @@ pub enum ProjectFault {
     )]
     TwoNames { project: String, names: [String; 2] },
     #[error(
-        "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each; if that moves a service with a volume, copy its data first"
+        "the files of the Compose project {project} differ between {versions}: give all hosts the same Compose file and folder .weft, and run `docker compose up -d` on each; if these are different applications, give one another `name:`"
     )]
     FilesDiffer { project: String, versions: String },
     #[error(
-        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers; their volumes stay there, so copy the data first"
+        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers, unless that is the home of its data, which only `weft project take {service}` moves"
     )]
     WrongHost { project: String, service: String, host: String, placed_on: String },
     #[error(
-        "the service {service} of the Compose project {project} runs on {hosts}, with separate data on each, and clients get any of them: say where it belongs with `weft setup compose --place {service}=HOSTS`, give all hosts its files, and run `docker compose up -d`"
+        "the service {service} of the Compose project {project} runs on {hosts}, with separate data on each, and clients get any of them: run `weft project take {service}` on the host with the right data, or if each should keep its own, `weft setup compose --place {service}={hosts}`"
     )]
     SplitData { project: String, service: String, hosts: String },
 }
@@ -43,6 +58,11 @@ impl ProjectFault {
     pub(crate) fn cause(&self) -> (Code, Subject) {
         let (code, name) = match self {
             Self::LocalNetwork { project, network } => (Code::ProjectNetworkLocal, format!("{project}/{network}")),
+            Self::NotAtHome { project, service, host, .. } => {
+                (Code::ServiceNotAtHome, format!("{project}/{service}/{host}"))
+            }
+            Self::NoHook { project, host } => (Code::ProjectNetworkLocal, format!("{project}/{host}")),
+            Self::Unplaced { project, service, .. } => (Code::ServiceUnplaced, format!("{project}/{service}")),
             Self::TwoNames { project, .. } => (Code::ProjectNamesDiffer, project.clone()),
             Self::FilesDiffer { project, .. } => (Code::ProjectFilesDiffer, project.clone()),
             Self::WrongHost { project, service, .. } => (Code::ServiceMisplaced, format!("{project}/{service}")),
@@ -52,10 +72,12 @@ impl ProjectFault {
     }
 }
 
-/// Returns the faults in which these services have a part. `all` has the services of all hosts, in the router's order.
+/// Returns the faults in which these services have a part. `all` has the services of all hosts, in the router's order,
+/// and `copies` their data.
 pub fn project_faults<'a>(
     services: impl IntoIterator<Item = &'a ComposeService>,
     all: &[ComposeService],
+    copies: &[DataCopy],
 ) -> BTreeSet<ProjectFault> {
     let mut projects = BTreeMap::new();
     for service in all.iter().filter(|service| service.is_running()) {
@@ -68,13 +90,26 @@ pub fn project_faults<'a>(
             continue;
         };
         faults.extend(project.local_networks(service));
-        faults.extend(project.wrong_host(service).or_else(|| project.split_data(service)));
+        if service.is_closed {
+            faults.insert(not_at_home(service, copies));
+        } else if let Some(fault) = project.wrong_host(service) {
+            faults.insert(fault);
+        } else {
+            faults.extend(project.split_data(service).or_else(|| project.unplaced(service)));
+        }
         if judged.insert(project.name) {
             faults.extend(project.differing_files());
             faults.extend(projects.values().find_map(|other| project.other_name(other)));
         }
     }
     faults
+}
+
+fn not_at_home(closed: &ComposeService, copies: &[DataCopy]) -> ProjectFault {
+    let ComposeService { project, service, host, .. } = closed.clone();
+    let homes = copies.iter().filter(|copy| copy.is_of(&project, &service) && copy.role == Role::Home);
+    let homes = listed(homes.map(|copy| copy.host.as_str()));
+    ProjectFault::NotAtHome { project, service, host, homes }
 }
 
 /// What runs of one project.
@@ -102,7 +137,14 @@ impl<'a> Project<'a> {
 
     fn local_networks(&self, service: &ComposeService) -> impl Iterator<Item = ProjectFault> {
         let networks = service.local_networks.iter().filter(|_| self.hosts.len() > 1);
-        networks.map(|network| ProjectFault::LocalNetwork { project: self.name.to_owned(), network: network.clone() })
+        networks.map(|network| {
+            let project = self.name.to_owned();
+            if service.lacks_hook {
+                ProjectFault::NoHook { project, host: service.host.clone() }
+            } else {
+                ProjectFault::LocalNetwork { project, network: network.clone() }
+            }
+        })
     }
 
     fn wrong_host(&self, service: &ComposeService) -> Option<ProjectFault> {
@@ -118,7 +160,7 @@ impl<'a> Project<'a> {
     /// Finds a service with data whose copies no single placement allows. One on a wrong host is a fault by itself.
     fn split_data(&self, service: &ComposeService) -> Option<ProjectFault> {
         let mut copies = self.services.get(service.service.as_str())?.clone();
-        copies.retain(|copy| copy.has_data && self.wrong_host(copy).is_none());
+        copies.retain(|copy| copy.has_data && !copy.is_closed && self.wrong_host(copy).is_none());
         let mut placements = copies.iter().filter_map(|copy| copy.placed_on.as_ref());
         let is_intended = placements.any(|hosts| copies.iter().all(|copy| copy.is_on(hosts)));
         (copies.len() > 1 && !is_intended).then(|| ProjectFault::SplitData {
@@ -128,14 +170,27 @@ impl<'a> Project<'a> {
         })
     }
 
-    /// Compares the hosts' files. Without a placement, a file for each host is one way to split a project.
+    fn unplaced(&self, service: &ComposeService) -> Option<ProjectFault> {
+        let mut copies = self.services.get(service.service.as_str())?.clone();
+        copies.retain(|copy| copy.is_new && !copy.is_closed);
+        (copies.len() > 1).then(|| ProjectFault::Unplaced {
+            project: self.name.to_owned(),
+            service: service.service.clone(),
+            hosts: listed(copies.iter().map(|copy| copy.host.as_str())),
+        })
+    }
+
+    /// Compares the hosts' files. Without a placement, a file for each host is one way to split a project, unless two
+    /// of them have a service of one name, which may be of different applications.
     fn differing_files(&self) -> Option<ProjectFault> {
         let mut versions: BTreeMap<_, Vec<&str>> = BTreeMap::new();
         for (host, service) in self.hosts.iter().filter(|(_, service)| service.file.is_some()) {
             versions.entry((&service.file, &service.placement)).or_default().push(host);
         }
         let versions = BTreeSet::from_iter(versions.into_values().map(listed));
-        (self.is_placed && versions.len() > 1).then(|| ProjectFault::FilesDiffer {
+        let has_namesakes =
+            self.services.values().any(|copies| copies.array_windows().any(|[one, next]| one.file != next.file));
+        ((self.is_placed || has_namesakes) && versions.len() > 1).then(|| ProjectFault::FilesDiffer {
             project: self.name.to_owned(),
             versions: Vec::from_iter(versions).join(" and "),
         })
@@ -182,6 +237,11 @@ mod tests {
         for (services, codes) in [
             ("shop db a data; shop web a; shop web b", ""),
             ("shop db a data; shop db b data", "service_data_split"),
+            ("shop db a data; shop db b data closed", "service_not_at_home"),
+            ("shop db a data on=a; shop db b data on=a closed", "service_not_at_home"),
+            ("shop clock a new; shop clock b new", "service_unplaced"),
+            ("shop clock a new; shop web b", ""),
+            ("docker cache a; docker cache b edited", "project_files_differ"),
             ("shop db a data; shop db b data stopped", ""),
             ("shop db a data; shop db b data down", ""),
             ("shop db a data on=a,b; shop db B data on=a,b", ""),
@@ -197,9 +257,17 @@ mod tests {
             ("shop db a; shop backup a; stage db b", ""),
         ] {
             let all: Vec<_> = services.split("; ").map(parse).collect();
-            let found = Vec::from_iter(project_faults(&all, &all).iter().map(|fault| fault.cause().0.to_string()));
+            let found = Vec::from_iter(project_faults(&all, &all, &[]).iter().map(|fault| fault.cause().0.to_string()));
             assert_eq!(found.join(" "), codes, "{services}");
         }
+    }
+
+    #[test]
+    fn a_checkout_without_the_lines_that_load_weft_is_told_to_copy_them() {
+        let mut all = ["shop db a", "shop web b local"].map(parse);
+        all[1].lacks_hook = true;
+        let texts = Vec::from_iter(project_faults(&all, &all, &[]).iter().map(ToString::to_string));
+        assert!(matches!(&texts[..], [text] if text.contains("on b has .weft, but not the lines")), "{texts:?}");
     }
 
     /// Reads `PROJECT SERVICE HOST PROPERTY…`.
@@ -210,6 +278,8 @@ mod tests {
         let state = if words.contains(&"stopped") { State::Exited(0) } else { State::Healthy };
         found.containers.insert("one".to_owned(), state);
         found.has_data = words.contains(&"data");
+        found.is_closed = words.contains(&"closed");
+        found.is_new = words.contains(&"new");
         found.down = words.contains(&"down");
         found.file = Some(words.contains(&"edited").to_string());
         found.local_networks.extend(words.contains(&"local").then(|| "shop_back".to_owned()));

@@ -24,6 +24,7 @@ use weft_wire::hex::unhex;
 use zeroize::Zeroizing;
 
 pub use self::service_record::ServiceRecord;
+pub use crate::homes::SavedHomes;
 pub use known_hosts::{KnownHost, KnownHosts};
 pub use machine::{Machine, MachineMatch};
 pub use pool::{PoolForm, PoolState, RingError};
@@ -304,7 +305,8 @@ pub struct ExposedState {
     pub gateway: bool,
 }
 
-/// A host's record of its earlier passwords and of its own changes of objects, for when it gets another password.
+/// A host's records of the past: its earlier passwords and its own changes of objects, for when it gets another password,
+/// and the homes of services, which a restored backup of the state must not take back.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
@@ -315,6 +317,9 @@ pub struct History {
     /// The services and gateways whose addresses this host moves to their first containers, as the allocator calls them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub awaiting_containers: BTreeSet<weft_wire::ContainerId>,
+    /// The claims of all hosts to the services with data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub homes: Option<SavedHomes>,
 }
 
 /// The passwords that this host has had.

@@ -23,6 +23,11 @@ impl Now {
         self.unix.as_secs()
     }
 
+    /// Returns the wall clock in Unix milliseconds.
+    pub(crate) fn unix_millis(self) -> u64 {
+        self.unix.as_millis() as u64
+    }
+
     /// Returns the time since `earlier`; zero if that is in the future.
     pub(crate) fn since(self, earlier: Instant) -> Duration {
         self.instant.saturating_duration_since(earlier)

@@ -26,7 +26,7 @@ use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
 use weft_api::endpoint::Owner;
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
 use weft_api::project::project_of;
-use weft_api::service::NAME_LABEL;
+use weft_api::service::{HEALTH_LABEL, NAME_LABEL, NOT_AT_HOME};
 use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_rules::OtherLink;
@@ -160,6 +160,11 @@ impl Containers {
             .filter(|interface| links.get(&interface.port) != self.other_links.get(&interface.port));
         self.changed.extend(changed.map(|interface| interface.container.to_string()));
         self.other_links = links;
+    }
+
+    /// Returns the interfaces that the container behind a port has to networks that are not weft's.
+    pub(crate) fn other_links(&self, interface: &Interface) -> impl Iterator<Item = &OtherLink> + use<'_> {
+        self.other_links.get(&interface.port).into_iter().flatten()
     }
 
     /// Sets or removes a container that another peer publishes.
@@ -340,6 +345,9 @@ impl Containers {
             labels.remove(OTHER_NETWORKS_LABEL);
             if self.refused_declarers.contains(interface.container.as_str()) {
                 labels.remove(NAME_LABEL);
+            }
+            if self.endpoints.get(interface.container.as_str()).is_some_and(|record| record.is_closed) {
+                labels.insert(HEALTH_LABEL.to_owned(), NOT_AT_HOME.to_owned());
             }
             if let Some(links) = self.other_links.get(&interface.port) {
                 let networks: Vec<_> =

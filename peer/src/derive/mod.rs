@@ -4,12 +4,14 @@
 //!   objects, Kubernetes ──▶ selectors ──▶ published containers ──┐
 //!   networks, exposure, gateways ──▶ links and the host's filter ├──▶ Desired
 //!   containers, routes, registered addresses ──▶ rules ──────────┘
+//!   claims ──▶ homes ──▶ closed containers ──▶ the fence in Desired
 //!   all parts ──▶ the saved state ──▶ the outbox releases what waited
 //! ```
 //!
 //! Events and commands only change parts, which count their changes. Each [`Step`] lists the counts of all that it
 //! reads, and runs when one of them has moved. The simulation checks those lists with [`Peer::derive_in_full`].
 
+mod homes;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +93,10 @@ struct Steps {
     trust: Step,
     admission: Step,
     networks: Step,
+    claims: Step,
+    closed: Step,
+    compose_services: Step,
+    fence: Step,
     scopes: Step,
     reservations: Step,
     services: Step,
@@ -185,7 +191,9 @@ impl Peer {
         if self.derived.steps.networks.begin(&[self.networks.changes()]) {
             self.update_networks(now);
         }
+        self.update_homes(now);
         self.update_selectors(now);
+        self.update_fence();
         self.update_provisional_addresses(now);
         self.update_service_names();
         self.update_routed(at);
@@ -224,6 +232,7 @@ impl Peer {
         self.derive_selectors();
         self.derive_links(now.instant);
         self.derive_rules(now.instant);
+        self.derive_fence();
         self.derive_state();
 
         let parts = Part::ALL.into_iter().filter(|part| desired.version(*part) != self.kernel.desired.version(*part));
@@ -572,15 +581,17 @@ impl Peer {
         }
     }
 
-    /// Opens the held connections whose policies are in force, or have failed. If `start_waiting` is set, those that do
+    /// Opens the held connections whose policies and fence are in force, or have failed. If `start_waiting` is set, those that do
     /// not yet wait for a version of the policies wait for the current one.
     fn release_held_connections(&mut self, start_waiting: bool, now: Instant) {
         let current = self.kernel.desired.policies.version();
+        let is_fenced = self.kernel.desired.fence.is_empty() || self.kernel.is_current(Part::Fence);
         self.derived.held.retain(|peer, version| {
             if start_waiting && version.is_none() {
                 *version = Some(current);
             }
-            let is_enforced = version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
+            let is_enforced =
+                is_fenced && version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
             if is_enforced {
                 self.mesh.handle_enforced(*peer, now);
             }
@@ -664,6 +675,7 @@ impl Peer {
             self.passwords.saved_changes(),
             self.pairing.as_ref().map_or(u64::MAX, Pairing::changes),
             self.containers.changes().saved,
+            self.homes.changes(),
             self.derived.selectors.changes(),
             self.networks.changes(),
             self.exposure.changes(),
@@ -693,6 +705,7 @@ impl Peer {
         sections.pairing = self.pairing.as_ref().map(|pairing| pairing.saved(&self.mesh));
         self.passwords.save(&mut sections, &mut history);
         self.containers.save(&mut sections, &self.derived.selectors);
+        history.homes = self.homes.saved();
         self.networks.save(&mut sections);
         self.exposure.save(&mut sections);
         self.cluster.save(self.mesh.name(), &mut sections);

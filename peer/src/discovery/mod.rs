@@ -13,7 +13,9 @@ mod feed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL};
 use weft_api::discovery::{Container, Listing, Report};
+use weft_api::home::LocalCopy;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_rules::policy::{Labels, namespace};
 use weft_wire::PeerName;
@@ -40,6 +42,8 @@ const START_GRACE: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub(crate) struct Discovery {
     feed: Feed,
+    /// The project and the service of each local copy that gets no clients.
+    closed: BTreeSet<(String, String)>,
     has_report: bool,
     /// The time from which a host without a report is taken to have no Docker.
     report_due: Instant,
@@ -75,6 +79,7 @@ impl Discovery {
         let run = now.unix.as_micros() as u64;
         Self {
             feed: Feed::new(run),
+            closed: BTreeSet::new(),
             has_report: false,
             report_due: now.instant + START_GRACE,
             questions: BTreeMap::new(),
@@ -112,6 +117,16 @@ impl Discovery {
         self.questions.remove(&host);
     }
 
+    /// Leaves the containers of these copies out.
+    pub(crate) fn set_closed<'a>(&mut self, copies: impl Iterator<Item = &'a LocalCopy>) {
+        let closed = copies.map(|copy| (copy.project.clone(), copy.service.clone())).collect();
+        if self.closed != closed {
+            self.closed = closed;
+            self.feed.begin_epoch();
+            self.version += 1;
+        }
+    }
+
     /// Answers and asks what is due. Timers are looked at once for each of the peer's `refreshes`.
     pub(crate) fn update(&mut self, refreshes: u64, knows_hosts: bool, mesh: &mut Mesh, now: Instant) {
         if self.scopes.begin(&[mesh.changes().scopes]) {
@@ -135,7 +150,9 @@ impl Discovery {
             if *cursor == self.feed.end {
                 return true;
             }
-            let page = self.feed.page(*cursor, |container| shown_to(*host, container, mesh));
+            let page = self.feed.page(*cursor, |container| {
+                if is_closed(container, &self.closed) { None } else { shown_to(*host, container, mesh) }
+            });
             let mut message = header(PAGE, 0);
             if serde_json::to_writer(&mut message, &page).is_ok() {
                 // One page answers one question, which paces them. A host that is unreachable asks again on its return.
@@ -219,7 +236,8 @@ impl Peer {
         let mut listing = Listing::default();
         listing.version = self.discovery.version;
         listing.default_namespace = namespace_on(self.mesh.name(), &Labels::new(), &self.mesh).to_owned();
-        listing.containers.extend(self.discovery.feed.containers.values().map(|container| (container.clone(), None)));
+        let own = self.discovery.feed.containers.values().filter(|own| !is_closed(own, &self.discovery.closed));
+        listing.containers.extend(own.map(|container| (container.clone(), None)));
 
         let bindings = self.mesh.macs().bindings().view();
         let registered: BTreeSet<_> = bindings
@@ -242,6 +260,11 @@ impl Peer {
         }
         listing
     }
+}
+
+fn is_closed(container: &Container, closed: &BTreeSet<(String, String)>) -> bool {
+    let names = container.labels.get(PROJECT_LABEL).zip(container.labels.get(SERVICE_LABEL));
+    closed.iter().any(|(project, service)| names == Some((project, service)))
 }
 
 /// Returns what another host may know of a local container, if anything.

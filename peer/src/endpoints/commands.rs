@@ -392,12 +392,32 @@ impl EndpointCommands<'_> {
             .parse_name(text)
             .inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
         let new = NameState { name: name.to_string(), container: container.to_string(), addr };
-        self.mesh.add_name(name, container.as_str(), addr, self.now).map_err(Failure::unavailable)?;
+        if !self.endpoints.get(container.as_str()).is_some_and(|record| record.is_closed) {
+            self.mesh.add_name(name, container.as_str(), addr, self.now).map_err(Failure::unavailable)?;
+        }
         let record = self.edit(container);
         if !record.names.contains(&new) {
             record.names.push(new);
         }
         Ok(())
+    }
+
+    /// Withholds the names of these containers, and gives all others theirs back.
+    pub(crate) fn set_closed(&mut self, closed: &[ContainerId]) {
+        for id in self.endpoints.ids(|record| record.is_closed != closed.contains(&record.id)) {
+            let record = self.edit(&id);
+            record.is_closed = !record.is_closed;
+            let is_closed = record.is_closed;
+            for name in record.names.clone() {
+                if is_closed {
+                    self.mesh.remove_names(&Filter { container: Some(name.container), ..Filter::default() }, self.now);
+                } else if let Ok(holder) = name.container.parse()
+                    && let Err(failure) = self.register_name(&holder, &name.name, name.addr)
+                {
+                    warn!(container = id.short(), why = failure.error, "cannot restore a container's name");
+                }
+            }
+        }
     }
 
     /// Removes the matching names of local containers.

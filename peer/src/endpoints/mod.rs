@@ -10,8 +10,8 @@
 //! `record` defines a record, and `commands` has all that changes one. `attach` takes a request through its steps, and
 //! `cleanup` frees the records of containers that are gone. The state file has the same data in several sections.
 //!
-//! Invariants: the name table has exactly the records' names, and the MAC table their interfaces. The allocator keeps a
-//! record's addresses, under its id.
+//! Invariants: the name table has exactly the names of the records that are not closed, and the MAC table the interfaces
+//! of all. The allocator keeps a record's addresses, under its id.
 
 mod attach;
 mod cleanup;
@@ -198,8 +198,13 @@ impl Endpoints {
     }
 
     /// Returns the ids of the records that match.
-    fn ids(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<ContainerId> {
+    pub(crate) fn ids(&self, matches: impl Fn(&Endpoint) -> bool) -> Vec<ContainerId> {
         self.iter().filter(|record| matches(record)).map(|record| record.id.clone()).collect()
+    }
+
+    /// Returns whether [`Self::take_edited`] would return any id.
+    pub(crate) fn has_edits(&self) -> bool {
+        !self.edited.is_empty()
     }
 
     /// Takes the ids of the records that were edited or removed since the last call.

@@ -29,6 +29,8 @@ pub(crate) struct Endpoint {
     /// The names of a stopped container. They would lead nowhere, so they wait for its next interface.
     pub(super) suspended_names: Vec<NameState>,
     pub(crate) labels: ContainerLabels,
+    /// True if the container is of a service whose home is elsewhere, so that its `names` are not in the name table.
+    pub(crate) is_closed: bool,
     /// The port mappings and ignored configuration keys of an attachment by CNI.
     pub(super) cni: CniSettings,
     /// The options with which the container was attached, where they differ from the defaults of `weft attach`.
@@ -97,6 +99,7 @@ impl Endpoint {
             names: Vec::new(),
             suspended_names: Vec::new(),
             labels: ContainerLabels::new(owner),
+            is_closed: false,
             cni: CniSettings::default(),
             attachments: Vec::new(),
             awaits_interface: false,

@@ -94,6 +94,7 @@ impl Mesh {
             | Entry::Reused(..)
             | Entry::ProjectNetwork(..)
             | Entry::ComposeService(..)
+            | Entry::Claim(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -136,6 +137,7 @@ impl Mesh {
             | Entry::Reused(..)
             | Entry::ProjectNetwork(..)
             | Entry::ComposeService(..)
+            | Entry::Claim(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::compose::ComposeService;
+use weft_api::home::DataCopy;
 use weft_api::project::{DockerBridge, ProjectNetwork};
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
@@ -39,6 +40,7 @@ use crate::discovery::Discovery;
 use crate::endpoints::Endpoint;
 use crate::exposure::Exposure;
 use crate::gateways::{self, Gateways};
+use crate::homes::Homes;
 use crate::kernel::Kernel;
 use crate::kubernetes::Cluster;
 use crate::networks::Networks;
@@ -57,6 +59,7 @@ pub struct Status<'a> {
     pub(crate) mesh: &'a Mesh,
     pub(crate) objects: &'a Objects,
     pub(crate) containers: &'a Containers,
+    pub(crate) homes: &'a Homes,
     pub(crate) networks: &'a Networks,
     pub(crate) exposure: &'a Exposure,
     pub(crate) gateways: &'a Gateways,
@@ -186,6 +189,11 @@ impl<'a> Status<'a> {
     /// Returns the Compose services of all hosts, sorted by project, service and host.
     pub fn compose_services(&self) -> Vec<ComposeService> {
         self.containers.compose_services.list(self.mesh)
+    }
+
+    /// Returns the data that all hosts have of Compose services.
+    pub fn copies(&self) -> Vec<DataCopy> {
+        self.homes.list(self.mesh)
     }
 
     /// Returns the addresses that a local container holds.

@@ -202,7 +202,7 @@ impl Status<'_> {
         let mesh = self.mesh;
         let selectors = &self.derived.selectors;
         let mut warnings = self.warnings.lasting.clone();
-        for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
+        for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges, Part::Fence] {
             warnings.extend(self.kernel.errors(part).iter().filter_map(|error| kernel_warning(part, error)));
         }
         warnings.dedup();
@@ -212,7 +212,7 @@ impl Status<'_> {
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
         warnings.extend(self.containers.project_networks.warnings(mesh));
-        warnings.extend(self.containers.compose_services.warnings(&self.containers.project_networks, mesh));
+        warnings.extend(self.containers.compose_services.warnings(&self.containers.project_networks, self.homes, mesh));
         let blocked =
             self.networks.docker_bridges().filter(|bridge| bridge.is_routed && bridge.docker.keeps_ports_apart);
         warnings.extend(blocked.map(|bridge| Warning::PortsKeptApart { network: bridge.docker.network }));

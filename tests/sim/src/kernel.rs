@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_peer::Input;
-use weft_rules::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, ReconcileFault, Report, Subject};
+use weft_rules::{
+    Applied, Desired, Fence, GatewayRules, GatewayStatus, Part, PolicyRules, ReconcileFault, Report, Subject,
+};
 
 use crate::world::{Delivery, World};
 
@@ -19,6 +21,7 @@ const MAX_KERNEL_STALL_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
     pub(crate) policies: Arc<PolicyRules>,
+    pub(crate) fence: Arc<Fence>,
     pub(crate) gateway_rules: Arc<GatewayRules>,
     /// The gateways whose addresses the host has.
     pub(crate) gateways: BTreeSet<String>,
@@ -131,6 +134,7 @@ impl World {
         let kernel = &mut self.peers[n].kernel;
         match part {
             Part::Policies => kernel.policies = desired.policies.value().clone(),
+            Part::Fence => kernel.fence = desired.fence.value().clone(),
             Part::GatewayRules => kernel.gateway_rules = desired.gateway_rules.value().clone(),
             Part::Gateways => {
                 // The driver of a new run finds the addresses that the last one left.

@@ -1,0 +1,54 @@
+//! Finds the containers of the copies that get no clients, and builds the fence around them.
+
+use weft_api::Cidr;
+use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL};
+use weft_api::home::LocalCopy;
+use weft_rules::Fence;
+
+use super::{Access, Homes};
+use crate::containers::Containers;
+use crate::endpoints::Endpoint;
+
+impl Homes {
+    /// Returns whether a local container belongs to a closed copy.
+    pub(crate) fn closes(&self, record: &Endpoint) -> bool {
+        self.withheld(Access::Closed).any(|copy| belongs_to(record, copy))
+    }
+
+    /// Builds the fence, which is empty unless a copy is closed or held.
+    pub(crate) fn fence(&self, containers: &Containers) -> Fence {
+        let mut fence = Fence::default();
+        if self.withheld.is_empty() {
+            return fence;
+        }
+        let described = containers.endpoints.iter().filter(|record| !record.labels.are_awaited());
+        fence.open.extend(described.flat_map(|record| &record.interfaces).map(|interface| interface.mac));
+        fence.open.extend(self.report.iter().flat_map(|report| &report.macs));
+
+        for (copy, access) in self.withheld.iter() {
+            let mut macs = copy.macs.clone();
+            fence.subnets.extend(&copy.subnets);
+            // Docker lists neither an interface that weft has added, nor that on its own gateway bridge.
+            let records = containers.endpoints.iter().filter(|record| belongs_to(record, copy));
+            for interface in records.flat_map(|record| &record.interfaces) {
+                macs.insert(interface.mac);
+                let others = containers.other_links(interface).map(|link| link.address.addr());
+                let mut addresses = Vec::from_iter(interface.addresses.iter().copied().chain(others));
+                addresses.retain(|addr| !copy.subnets.iter().any(|subnet| subnet.contains(*addr)));
+                fence.subnets.extend(addresses.into_iter().map(|addr| Cidr::of(addr, u8::MAX)));
+            }
+            fence.open.retain(|mac| !macs.contains(mac));
+            if *access == Access::Closed {
+                fence.closed.extend(macs);
+            }
+        }
+        fence
+    }
+}
+
+/// Returns whether a record is of a copy's container, or of the container whose network that shares.
+fn belongs_to(record: &Endpoint, copy: &LocalCopy) -> bool {
+    let names = record.labels.get(PROJECT_LABEL).zip(record.labels.get(SERVICE_LABEL));
+    names.is_some_and(|(project, service)| copy.is_of(project, service))
+        || record.interfaces.iter().any(|interface| copy.macs.contains(&interface.mac))
+}
