@@ -2,34 +2,39 @@
 //!
 //! ```text
 //!   .env        says which host this is, so that a project's files are the same on all hosts
-//!   weft.sock   answers the router's read-only calls about projects, for all who may use Docker
+//!   weft.sock   answers the router's read-only calls about projects, and the provider's own, for all who may use Docker
 //! ```
 //!
 //! Invariant: `.env` outlasts the router and the plugin, since Compose loads no placed project without it.
 
+use std::fmt::Display;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 use tracing::warn;
-use weft_api::{Called, Client, routes};
+use weft_api::{Client, routes};
 use weft_attach::docker_client::Docker;
 use weft_linux::system::files;
 
+use crate::jobs::Jobs;
 use crate::proxy::place::copy_access;
 
 /// The variable with the host's name.
 pub const HOST_VARIABLE: &str = "WEFT_COMPOSE_HOST";
+/// The format in which `docker info` prints what [`Docker::identity`] returns.
+pub const DOCKER_IDENTITY: &str = "{{.ID}} {{.Name}}";
 /// The pause between two attempts to reach a router that is starting.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which the socket follows the permissions of Docker's.
@@ -50,9 +55,9 @@ impl ComposeFolder {
         &self.0
     }
 
-    /// Returns the path of the read-only socket.
-    pub fn socket(&self) -> PathBuf {
-        self.0.join("weft.sock")
+    /// Returns a client for the folder's socket.
+    pub fn client(&self) -> Client {
+        Client::new(self.socket()).escaping(true)
     }
 
     /// Returns the name by which placements know this host; `None` if weft has not run since the boot.
@@ -71,11 +76,15 @@ impl ComposeFolder {
         Ok(())
     }
 
+    fn socket(&self) -> PathBuf {
+        self.0.join("weft.sock")
+    }
+
     fn variables(&self) -> PathBuf {
         self.0.join(".env")
     }
 
-    async fn serve(&self, nickname: &str, router: Client) -> anyhow::Result<()> {
+    async fn serve(&self, nickname: &str, calls: Router) -> anyhow::Result<()> {
         fs::create_dir_all(&self.0)?;
         fs::set_permissions(&self.0, Permissions::from_mode(0o755))?;
         let host = nickname.to_lowercase().replace(|letter| !is_in_host_names(letter), "_");
@@ -84,7 +93,7 @@ impl ComposeFolder {
 
         let socket = self.socket();
         let (listener, _) = files::replace_socket(&socket, &socket.with_extension("new"), Some(0o600))?;
-        tokio::spawn(axum::serve(listener, read_only_calls().with_state(router)).into_future());
+        tokio::spawn(axum::serve(listener, calls).into_future());
         let docker = Docker::socket()?;
         while copy_access(&docker, &socket).is_ok() {
             sleep(ACCESS_INTERVAL).await;
@@ -104,14 +113,16 @@ pub fn variable_of(host: &str) -> String {
 }
 
 /// Fills the folder as soon as the router answers, and serves its socket.
-pub(super) async fn serve(router: Client) {
+pub(super) async fn serve(router: Client, jobs: Arc<Jobs>) {
     let nickname = loop {
         match router.status().await {
             Ok(report) => break report.router.nickname,
             Err(_) => sleep(RETRY_DELAY).await,
         }
     };
-    if let Err(error) = ComposeFolder::beside(router.socket()).serve(&nickname, router).await {
+    let folder = ComposeFolder::beside(router.socket());
+    let calls = read_only_calls().with_state(router).merge(providers_calls().with_state(jobs));
+    if let Err(error) = folder.serve(&nickname, calls).await {
         warn!(%error, "Compose projects with a placement may not start on this host");
     }
 }
@@ -125,7 +136,13 @@ fn read_only_calls() -> Router<Client> {
         .route(routes::STATUS, get(async |router: State<Client>| pass_on(router.status().await)))
 }
 
-fn pass_on(answer: Called<impl Serialize>) -> Response {
+fn providers_calls() -> Router<Arc<Jobs>> {
+    let announce = async |jobs: State<Arc<Jobs>>, Json(run)| pass_on(jobs.announce(run).await);
+    let identify = async || pass_on(async { Docker::open().await?.identity().await }.await);
+    Router::new().route(routes::JOBS, post(announce)).route(routes::DOCKER, get(identify))
+}
+
+fn pass_on(answer: Result<impl Serialize, impl Display>) -> Response {
     match answer {
         Ok(value) => Json(value).into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, Json(json!({ "error": error.to_string() }))).into_response(),

@@ -6,7 +6,8 @@
 //! over what Weave Net attached. All of them call dockerd through [`weft_attach::docker_client`].
 //!
 //! Docker talks to two processes, [`plugin`] and [`proxy_process`], whose [`sockets`] the router keeps. The plugin also
-//! passes on the containers' DNS queries (`names`), and serves [`discovery`] and the [`compose_folder`].
+//! passes on the containers' DNS queries (`names`), and serves [`discovery`] and the [`compose_folder`], at
+//! which Compose announces its `jobs`.
 #![forbid(unsafe_code)]
 
 pub mod absent_plugin;
@@ -16,6 +17,7 @@ pub mod discovery;
 pub mod driver;
 mod driver_name;
 mod files;
+mod jobs;
 pub mod managed;
 mod names;
 pub mod plugin;
@@ -27,3 +29,5 @@ pub mod runtime;
 pub mod setup;
 pub mod sockets;
 pub mod watch;
+
+pub use jobs::JOBS_FILE;

@@ -40,6 +40,7 @@ use weft_settings::{Settings, weave};
 use super::names::{Ending, Forwarder};
 use super::plugin_server::{self, Caller};
 use crate::driver::{self, Plugin, PluginResponse, Role, Tenure};
+use crate::jobs::Jobs;
 use crate::proxy::own_socket;
 use crate::{absent_plugin, watch};
 
@@ -125,8 +126,9 @@ async fn serve_docker(
     let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(super::compose_folder::serve(router.clone()));
-        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, local_names));
+        let jobs = Arc::new(Jobs::in_folder(&config.state_dir));
+        tokio::spawn(super::compose_folder::serve(router.clone(), Arc::clone(&jobs)));
+        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, local_names, jobs));
         tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
         start_adopting(Arc::clone(&plugin))?;
     }

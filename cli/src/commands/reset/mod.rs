@@ -19,6 +19,7 @@ use clap::Args;
 use weft_api::{CallError, Client, ContainerId, routes};
 use weft_attach::HOST_PREFIX;
 use weft_attach::list::list;
+use weft_docker::JOBS_FILE;
 use weft_docker::compose_folder::ComposeFolder;
 use weft_docker::discovery;
 use weft_docker::driver::{ADDRESS_BOOK_FILE, Leases};
@@ -389,8 +390,8 @@ const STATE_FILES: [&str; 8] = [
     "history.json",
 ];
 /// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, the
-/// current and previous log of a background router, and the plugin's book of addresses.
-const STATE_FILE_PREFIXES: [&str; 4] = [".state", "before-edit-", "weft.log", ADDRESS_BOOK_FILE];
+/// current and previous log of a background router, and the plugin's records of addresses and jobs.
+const STATE_FILE_PREFIXES: [&str; 5] = [".state", "before-edit-", "weft.log", ADDRESS_BOOK_FILE, JOBS_FILE];
 
 #[cfg(test)]
 mod tests {

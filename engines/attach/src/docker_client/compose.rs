@@ -1,14 +1,18 @@
-//! What Docker's list says about a container of a Compose service.
+//! What Docker says about a container of a Compose service.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::SystemTime;
 
-use weft_api::compose::{State, is_of_system};
+use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL, State, is_of_system};
+use weft_api::home::Storage;
+use weft_api::policy::NAMESPACE_LABEL;
 
-use super::model::ContainerSummary;
-use super::names::{COMPOSE_SERVICE, is_one_off};
+use super::call::escape;
+use super::model::{ContainerDetails, ContainerSummary, Image};
+use super::names::is_one_off;
+use super::{Docker, DockerError};
 
-/// The label with the name of the Compose project of a container or a network.
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
 const FILES_LABEL: &str = "com.docker.compose.project.config_files";
 
@@ -19,6 +23,10 @@ pub struct Replica {
     pub project: String,
     /// The name of the service in that project.
     pub service: String,
+    /// The namespace that the container's labels name, if any.
+    pub namespace: Option<String>,
+    /// True for a container of `docker compose run`.
+    pub is_one_off: bool,
     /// How far the container has come.
     pub state: State,
     /// The time of the container's creation, in Unix seconds.
@@ -27,31 +35,48 @@ pub struct Replica {
     pub folder: PathBuf,
     /// The project's first file.
     pub file: PathBuf,
-    /// The places on the host of the volumes and the bind mounts that the container can write to.
-    pub written: Vec<PathBuf>,
+    /// The volumes and the paths of the host that the container can write to.
+    pub written: Vec<Storage>,
 }
 
 impl Replica {
     /// Reads an item of Docker's list; `None` if it serves no Compose service, or is being removed.
     pub(super) fn parse(summary: &ContainerSummary) -> Option<Self> {
         let labels = &summary.labels;
-        if is_one_off(labels) {
-            return None;
-        }
         let writable = summary.mounts.iter().filter(|mount| mount.is_writable);
-        let data =
-            writable.filter(|mount| mount.kind == "volume" || mount.kind == "bind" && !is_of_system(&mount.source));
-        let mut written: Vec<_> = data.map(|mount| mount.source.clone()).collect();
+        let mut written = Vec::from_iter(writable.filter_map(|mount| match mount.kind.as_str() {
+            "volume" => Some(Storage::Volume(mount.name.clone())),
+            "bind" if !is_of_system(&mount.source) => Some(Storage::Folder(mount.source.clone())),
+            _ => None,
+        }));
         written.sort();
         Some(Self {
             project: labels.get(PROJECT_LABEL)?.clone(),
-            service: labels.get(COMPOSE_SERVICE)?.clone(),
+            service: labels.get(SERVICE_LABEL)?.clone(),
+            namespace: labels.get(NAMESPACE_LABEL).cloned(),
+            is_one_off: is_one_off(labels),
             state: state_of(summary)?,
             created: summary.created,
             folder: labels.get(FOLDER_LABEL)?.into(),
             file: labels.get(FILES_LABEL)?.split(',').next()?.into(),
             written,
         })
+    }
+}
+
+impl Docker {
+    /// Returns the time at which a container was last started, if that run has ended with success.
+    pub async fn start_of_success(&self, container: &str) -> Result<Option<SystemTime>, DockerError> {
+        let details = self.details(container).find::<ContainerDetails>().await?;
+        let state = details.and_then(|found| found.state).filter(|state| !state.running && state.exit_code == 0);
+        Ok(state.and_then(|state| humantime::parse_rfc3339(&state.started_at).ok()))
+    }
+
+    /// Returns the digests under which registries have an image; none if it does not exist.
+    pub async fn image_digests(&self, image: &str) -> Result<BTreeSet<String>, DockerError> {
+        let found = self.get(&format!("/images/{}/json", escape(image))).find::<Image>().await?;
+        let named = found.into_iter().flat_map(|image| image.digests);
+        Ok(named.filter_map(|named| Some(named.split_once('@')?.1.to_owned())).collect())
     }
 }
 

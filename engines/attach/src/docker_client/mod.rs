@@ -192,8 +192,12 @@ pub enum Event {
     Stopped(ContainerId),
     /// A container was renamed; this is its old name.
     Renamed(ContainerId, String),
-    /// A container changed networks, resumed, or was created in a Compose project.
+    /// A container was created in a Compose project.
+    Created,
+    /// A container changed networks, or resumed.
     Changed,
+    /// A volume was removed.
+    VolumeRemoved,
     /// A network was created or removed.
     Network,
 }
@@ -292,6 +296,17 @@ impl Docker {
         !matches!(ping.run().await, Err(DaemonError::Failed(_)))
     }
 
+    /// Returns whether the daemon answers in time, as one does not that is frozen.
+    pub async fn answers(&self) -> bool {
+        self.get("/_ping").timeout(DOCKER_SILENCE_TIMEOUT).run().await.is_ok()
+    }
+
+    /// Returns the daemon's id and the name of its host. Machines from one disk image may share either.
+    pub async fn identity(&self) -> Result<String, DockerError> {
+        let info = self.daemon.info().await?;
+        Ok(format!("{} {}", info.id, info.name))
+    }
+
     /// Looks a container up by name or id; it need not run.
     ///
     /// # Errors
@@ -315,7 +330,7 @@ impl Docker {
 
     /// Calls `on_event` for each [`Event`] that Docker reports. Returns when the daemon closes the event stream.
     pub async fn listen(&self, on_event: impl Fn(Event)) -> Result<(), DockerError> {
-        let filters = json!({ "type": ["container", "network"], "event": EVENTS });
+        let filters = json!({ "type": ["container", "network", "volume"], "event": EVENTS });
         let events = self.get(&format!("/events?filters={}", escape(&filters.to_string())));
         events
             .stream_lines(move |message| {
@@ -710,7 +725,8 @@ fn relevant_event(mut event: EventMessage) -> Option<Event> {
     match (event.kind.as_str(), event.action.as_str()) {
         ("network", "create" | "destroy") => Some(Event::Network),
         // A Compose project claims its service's name as soon as the container exists.
-        ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Changed),
+        ("container", "create") => project_of(&event.actor.attributes).map(|_| Event::Created),
+        ("volume", action) => (action == "destroy").then_some(Event::VolumeRemoved),
         ("", _) | (_, "") => None,
         ("container", "start") => container.map(Event::Started),
         ("container", "kill") => {
@@ -853,6 +869,8 @@ const EVENTS: &[&str] = &[
 pub const EVENT_STREAM_ENDED: &str = "Docker's event stream ended";
 /// The timeout of `GET /_ping`, which an open daemon answers at once.
 const DOCKER_PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time without an answer to a ping after which a daemon counts as frozen, and not as busy.
+const DOCKER_SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// The timeout of an ordinary call. Docker is slow while it starts many containers.
 const DOCKER_CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -1002,7 +1020,9 @@ mod tests {
     use tempfile::TempDir;
     use tokio::net::UnixListener;
 
-    use super::names::{COMPOSE_SERVICE, SWARM_SERVICE};
+    use weft_api::compose::SERVICE_LABEL;
+
+    use super::names::SWARM_SERVICE;
     use super::*;
 
     const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
@@ -1023,7 +1043,7 @@ mod tests {
             "Config": {
                 "Hostname": "www",
                 "Domainname": domain,
-                "Labels": { COMPOSE_SERVICE: "frontend", SWARM_SERVICE: "web" },
+                "Labels": { SERVICE_LABEL: "frontend", SWARM_SERVICE: "web" },
             },
             "NetworkSettings": { "Networks": { "n": {
                 "EndpointID": "e1", "Aliases": ["w", &ID[..12]] } } },
@@ -1058,7 +1078,7 @@ mod tests {
             aliases: [("e1", "w"), ("", "frontend"), ("", "web")]
                 .map(|(end, alias)| (end.to_owned(), alias.to_owned()))
                 .into(),
-            labels: [(COMPOSE_SERVICE, "frontend"), (SWARM_SERVICE, "web")]
+            labels: [(SERVICE_LABEL, "frontend"), (SWARM_SERVICE, "web")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
         };

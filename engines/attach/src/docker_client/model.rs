@@ -25,6 +25,8 @@ macro_rules! objects {
 objects! {
     /// The response to `GET /info`.
     struct Info {
+        id: String = "ID",
+        name: String = "Name",
         runtimes: BTreeMap<String, Value> = "Runtimes",
         default_runtime: String = "DefaultRuntime",
         root: Option<PathBuf> = "DockerRootDir",
@@ -72,6 +74,7 @@ objects! {
         restarting: bool = "Restarting",
         paused: bool = "Paused",
         pid: i64 = "Pid",
+        exit_code: i64 = "ExitCode",
         error: String = "Error",
         started_at: String = "StartedAt",
         finished_at: String = "FinishedAt",
@@ -92,6 +95,11 @@ objects! {
         mountpoint: PathBuf = "Mountpoint",
         options: BTreeMap<String, String> = "Options",
         labels: BTreeMap<String, String> = "Labels",
+    }
+
+    /// The response to `GET /images/NAME/json`.
+    struct Image {
+        digests: Vec<String> = "RepoDigests",
     }
 
     struct Health {

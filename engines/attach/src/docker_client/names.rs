@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::compose::SERVICE_LABEL;
 use weft_api::project::{Claim, project_of};
 use weft_api::service;
 
@@ -84,7 +85,7 @@ pub fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim> {
 
 /// Returns the service names of a container with these labels. The last is the name in its Compose or stack file.
 fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
-    let of_compose = if is_one_off(labels) { None } else { labels.get(COMPOSE_SERVICE) };
+    let of_compose = if is_one_off(labels) { None } else { labels.get(SERVICE_LABEL) };
     let of_swarm = labels.get(SWARM_SERVICE);
     // `docker stack deploy shop` calls the service `web` of its file `shop_web`.
     let stack = labels.get(STACK).map(|stack| format!("{stack}_"));
@@ -104,8 +105,6 @@ pub(super) fn parse_link(link: &str) -> (String, String) {
     (alias.to_ascii_lowercase(), container.trim_start_matches('/').to_ascii_lowercase())
 }
 
-/// The labels in which Compose and a swarm put the name of a container's service.
-pub(super) const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 pub(super) const SWARM_SERVICE: &str = "com.docker.swarm.service.name";
 const ONE_OFF: &str = "com.docker.compose.oneoff";
 const STACK: &str = "com.docker.stack.namespace";
@@ -152,7 +151,7 @@ mod tests {
             crate::names::of_container(&sources.names(), "local")
         };
         for (one_off, expected) in [("False", &["c1.local", "web.local"][..]), ("True", &["c1.local"])] {
-            let labels = [(COMPOSE_SERVICE, "web"), (ONE_OFF, one_off)];
+            let labels = [(SERVICE_LABEL, "web"), (ONE_OFF, one_off)];
             assert_eq!(names(&labels), expected);
         }
         let labels = [(SWARM_SERVICE, "shop_web"), (STACK, "shop")];

@@ -24,8 +24,11 @@ use weft_linux::Netlink;
 use weft_linux::container::docker_ports;
 
 use super::driver::{Containers, Plugin, Upkeep, addresses_in_use, needed, register_endpoints};
+use crate::jobs::Jobs;
 
+mod checkout;
 mod claims;
+mod copies;
 mod discovery;
 mod failed_starts;
 mod inventory;
@@ -45,17 +48,20 @@ use reattach::attach_again;
 
 /// Watches Docker for the life of the process, and waits for it while it is not running. `network` is the name of
 /// weft's Docker network, which is created if the plugin `maintains_network`. `local_names` is kept up to date.
-pub async fn watch(
+pub(crate) async fn watch(
     plugin: Arc<Plugin>,
     router: Client,
     network: &'static str,
     maintains_network: bool,
     local_names: watch::Sender<LocalNames>,
+    jobs: Arc<Jobs>,
 ) {
     let upkeep = Upkeep { plugin: &plugin, docker_network: maintains_network.then_some(network) };
     let mut watch = Watch::new(router.clone());
     let lists = watch.lists.subscribe();
     let members = watch.members.subscribe();
+    let listings = watch.listings.subscribe();
+    let creations = Arc::clone(&watch.creations);
     watch.local_names = local_names;
     let wakeup = Arc::clone(&watch.wakeup);
     let mut last_logged = String::new();
@@ -71,13 +77,15 @@ pub async fn watch(
                 never = upkeep.signal_adoptions(&wakeup) => never,
                 never = upkeep.follow_containers(&docker) => never,
                 never = upkeep.restore_containers(&docker, lists.clone()) => never,
-                never = projects::report_forever(&router, &docker, members.clone()) => never,
+                never = projects::report_forever(&router, &docker, &jobs, members.clone()) => never,
+                never = copies::report_forever(&router, &docker, listings.clone(), &creations) => never,
                 never = failed_starts::retry_forever(upkeep, &router, &docker, network) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
             Err(error) => error.into(),
         };
         upkeep.handle_docker_away();
+        let _ = router.doubt_compose_services().await;
         let why = error.to_string();
         if why != last_logged {
             info!(why, "Docker's containers and networks are not watched for now");
@@ -117,7 +125,7 @@ impl RecentEvents {
                 self.ended.remove(&id);
             }
             Event::Renamed(id, before) => self.renamed.push((id, before)),
-            Event::Changed | Event::Network => {}
+            Event::Created | Event::Changed | Event::VolumeRemoved | Event::Network => {}
         }
     }
 }
@@ -135,6 +143,10 @@ struct Watch {
     lists: watch::Sender<Containers>,
     /// The channel for each list of the containers of Compose services.
     members: watch::Sender<Vec<Member>>,
+    /// The channel for each list of containers, as soon as Docker has given it.
+    listings: watch::Sender<Option<copies::Listing>>,
+    /// The signal that the copies of services with data may have changed.
+    creations: Arc<Notify>,
     events: Arc<Mutex<RecentEvents>>,
     /// The request for a check. Any number of them during a check cause one more.
     wakeup: Arc<Notify>,
@@ -151,6 +163,8 @@ impl Watch {
             local_names: watch::Sender::default(),
             lists: watch::Sender::default(),
             members: watch::Sender::default(),
+            listings: watch::Sender::default(),
+            creations: Arc::default(),
             events: Arc::default(),
             wakeup: Arc::default(),
         }
@@ -165,7 +179,11 @@ impl Watch {
     ) -> anyhow::Error {
         let wakeup = Arc::clone(&self.wakeup);
         let events = Arc::clone(&self.events);
+        let creations = Arc::clone(&self.creations);
         let ended = docker.listen(|event| {
+            if matches!(event, Event::Created | Event::VolumeRemoved | Event::Network) {
+                creations.notify_one();
+            }
             if let Ok(mut events) = events.lock() {
                 if matches!(event, Event::Network) {
                     on_network_event();
@@ -226,7 +244,9 @@ impl Watch {
         let links = Netlink::new()?;
         self.inventory.host_ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
         self.inventory.attached = links.list_aliases(HOST_PREFIX).await?.into_iter().collect();
+        let asked_at = Instant::now();
         let mut containers = docker.containers().await?;
+        self.listings.send_replace(Some((asked_at, Arc::new(containers.clone()))));
         // Docker's list lags behind its events.
         for container in &mut containers {
             container.running &= !ended.contains(&container.id);

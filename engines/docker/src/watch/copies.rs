@@ -1,0 +1,229 @@
+//! Reports the Compose services with data of which this host has containers, so that the router can claim or close them.
+//!
+//! A copy must be known before it starts. So this task lists the containers itself as soon as one is created, and does
+//! not wait for the main loop, which may be inspecting a container that is slow to start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+use weft_api::Client;
+use weft_api::compose::State;
+use weft_api::home::{CopiesReport, DataCopy, LocalCopy, Storage};
+use weft_attach::docker_client::compose::Replica;
+use weft_attach::docker_client::model::{Network, Volume};
+use weft_attach::docker_client::storage::is_shared_folder;
+use weft_attach::docker_client::{Docker, DockerError, ListedContainer};
+
+use super::checkout::{Checkout, HostFiles};
+use super::projects::FILES_INTERVAL;
+use crate::driver::is_our_driver;
+
+/// The pause after a report has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The label with the name that a volume has in its project's file.
+const VOLUME_LABEL: &str = "com.docker.compose.volume";
+/// The endings of the single files that count as data. Any other is mostly a configuration whose mount lacks `:ro`.
+const DATABASE_EXTENSIONS: [&str; 3] = ["db", "sqlite", "sqlite3"];
+
+/// Docker's containers, with the time at which they were asked for.
+pub(super) type Listing = (Instant, Arc<Vec<ListedContainer>>);
+
+/// What Docker has said about this host.
+#[derive(Debug, Clone, Default)]
+struct Facts {
+    /// The time at which the containers were asked for; `None` if that has to be done again.
+    listed_at: Option<Instant>,
+    containers: Arc<Vec<ListedContainer>>,
+    /// The networks by name, once a container with storage has needed them.
+    networks: Arc<BTreeMap<String, Network>>,
+    /// The volumes that containers of Compose write to, by name.
+    volumes: BTreeMap<String, Arc<Volume>>,
+}
+
+/// Reports each change of the containers, of their storage or of their projects' files. `creations` signals that a
+/// container or a network has been created, or a volume removed. Never returns.
+pub(super) async fn report_forever(
+    router: &Client,
+    docker: &Docker,
+    mut listings: watch::Receiver<Option<Listing>>,
+    creations: &Notify,
+) -> anyhow::Error {
+    let host = HostFiles::of(docker);
+    let mut facts = Facts::default();
+    loop {
+        let listing = listings.borrow_and_update().clone();
+        let mut pause = FILES_INTERVAL;
+        if let Err(error) = report(router, docker, &host, &mut facts, listing).await {
+            debug!(%error, "the copies of services with data cannot be reported");
+            facts = Facts::default();
+            pause = RETRY_DELAY;
+        }
+        tokio::select! {
+            () = creations.notified() => facts = Facts::default(),
+            Ok(()) = listings.changed() => {}
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+async fn report(
+    router: &Client,
+    docker: &Docker,
+    host: &HostFiles,
+    facts: &mut Facts,
+    listing: Option<Listing>,
+) -> anyhow::Result<()> {
+    facts.refresh(docker, listing).await?;
+    let recorded = router.copies().await?;
+    let unused = Vec::from_iter(
+        recorded.iter().filter(|copy| copy.is_local).flat_map(|copy| &copy.storage).filter(|one| !facts.uses(one)),
+    );
+    let mut report = CopiesReport::default();
+    for storage in unused {
+        let is_removed = match storage {
+            Storage::Volume(name) => docker.volume(name).await?.is_none(),
+            Storage::Folder(path) => host.lacks(path),
+        };
+        if is_removed {
+            report.removed.insert(storage.clone());
+        }
+    }
+    let describing = (facts.clone(), host.clone());
+    report.copies = spawn_blocking(move || describing.0.copies(&recorded, &describing.1)).await?;
+    if !report.copies.is_empty() {
+        report.macs = facts.containers.iter().flat_map(macs_of).collect();
+    }
+    Ok(router.report_copies(&report).await?)
+}
+
+impl Facts {
+    /// Takes over the main loop's list if that is newer, and asks Docker for what is missing.
+    async fn refresh(&mut self, docker: &Docker, listing: Option<Listing>) -> Result<(), DockerError> {
+        match (self.listed_at, listing) {
+            (None, _) => {
+                self.listed_at = Some(Instant::now());
+                self.containers = Arc::new(docker.containers().await?);
+            }
+            (Some(own), Some((at, containers))) if own < at => {
+                self.listed_at = Some(at);
+                self.containers = containers;
+            }
+            (Some(_), _) => {}
+        }
+        let written = Vec::from_iter(self.replicas().flat_map(|(_, replica)| replica.written.clone()));
+        if !written.is_empty() && self.networks.is_empty() {
+            let networks = docker.networks(|_| true).await?;
+            self.networks = Arc::new(networks.into_iter().map(|network| (network.name.clone(), network)).collect());
+        }
+        for storage in written {
+            if let Storage::Volume(name) = storage
+                && !self.volumes.contains_key(&name)
+                && let Some(volume) = docker.volume(&name).await?
+            {
+                self.volumes.insert(name, Arc::new(volume));
+            }
+        }
+        Ok(())
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = (&ListedContainer, &Replica)> {
+        self.containers.iter().filter_map(|container| Some((container, container.replica.as_ref()?)))
+    }
+
+    fn uses(&self, storage: &Storage) -> bool {
+        self.replicas().any(|(_, replica)| replica.written.contains(storage))
+    }
+
+    /// Describes the copies of all projects that are on weft, or whose folders have its files.
+    fn copies(&self, recorded: &[DataCopy], host: &HostFiles) -> Vec<LocalCopy> {
+        let writers = self.replicas().filter(|(_, replica)| !replica.written.is_empty());
+        let projects = BTreeSet::from_iter(writers.map(|(_, replica)| &replica.project));
+        let mut copies = Vec::new();
+        for project in projects {
+            let members = Vec::from_iter(self.replicas().filter(|(_, replica)| replica.project == *project));
+            let Some(checkout) = Checkout::of(members.iter().map(|(_, replica)| *replica), host) else {
+                continue;
+            };
+            let is_on_weft = members.iter().any(|(container, _)| self.is_on_weft(container));
+            let services = BTreeSet::from_iter(members.iter().map(|(_, replica)| &replica.service));
+            for service in services {
+                let own = Vec::from_iter(members.iter().copied().filter(|(_, replica)| replica.service == *service));
+                let known = Vec::from_iter(recorded.iter().filter(|copy| copy.is_of(project, service)));
+                // A project that ran before weft's files arrived may be a separate one, until Compose starts it again.
+                let has_joined = checkout
+                    .set_up_at
+                    .is_some_and(|time| known.is_empty() || own.iter().any(|(_, replica)| replica.created >= time));
+                if is_on_weft || has_joined || checkout.set_up_at.is_some() && known.iter().any(|copy| copy.is_local) {
+                    copies.extend(self.copy(&own, &checkout, host));
+                }
+            }
+        }
+        copies
+    }
+
+    /// Describes the containers of one service; `None` if they have no data of this host alone.
+    fn copy(&self, own: &[(&ListedContainer, &Replica)], checkout: &Checkout, host: &HostFiles) -> Option<LocalCopy> {
+        let (_, newest) = own.iter().max_by_key(|(_, replica)| replica.created)?;
+        let mut copy = LocalCopy {
+            project: newest.project.clone(),
+            service: newest.service.clone(),
+            namespace: newest.namespace.clone(),
+            placed_on: checkout.placement.hosts_of(&newest.service).cloned().unwrap_or_default(),
+            ..LocalCopy::default()
+        };
+        for (container, replica) in own {
+            let written = replica.written.iter().filter(|storage| self.is_local_data(storage, checkout, host));
+            copy.storage.extend(written.cloned());
+            copy.has_run |= replica.state != State::Created;
+            copy.is_running |= container.running;
+            let holder = self.holder_of_network(container);
+            copy.subnets.extend(self.networks_of(holder).flat_map(Network::subnets));
+            copy.macs.extend(macs_of(holder));
+        }
+        (!copy.storage.is_empty()).then_some(copy)
+    }
+
+    fn is_local_data(&self, storage: &Storage, checkout: &Checkout, host: &HostFiles) -> bool {
+        let declared = &checkout.placement.shared;
+        match storage {
+            Storage::Volume(name) => {
+                let volume = self.volumes.get(name);
+                let in_file = volume.and_then(|volume| volume.labels.get(VOLUME_LABEL)).unwrap_or(name);
+                !declared.contains(in_file) && !declared.contains(name) && !volume.is_some_and(|one| one.is_shared())
+            }
+            Storage::Folder(path) => {
+                let mut folders = declared.iter().filter(|entry| entry.starts_with(['.', '/']));
+                let is_declared = folders.any(|folder| path.starts_with(checkout.folder.join(folder)));
+                !is_declared && may_hold_data(&host.path(path)) && !is_shared_folder(&host.path(path))
+            }
+        }
+    }
+
+    fn is_on_weft(&self, container: &ListedContainer) -> bool {
+        self.networks_of(container).any(|network| is_our_driver(network.carrier()))
+    }
+
+    fn networks_of(&self, container: &ListedContainer) -> impl Iterator<Item = &Network> {
+        container.endpoints.iter().filter_map(|endpoint| self.networks.get(&endpoint.network))
+    }
+
+    /// Returns the container whose network a container shares, or else that container itself.
+    fn holder_of_network<'a>(&'a self, container: &'a ListedContainer) -> &'a ListedContainer {
+        self.containers.iter().find(|owner| container.is_behind(owner)).unwrap_or(container)
+    }
+}
+
+fn may_hold_data(path: &Path) -> bool {
+    let is_database = path.extension().is_some_and(|found| DATABASE_EXTENSIONS.iter().any(|known| found == *known));
+    is_database || path.is_dir() || !path.exists()
+}
+
+fn macs_of(container: &ListedContainer) -> impl Iterator<Item = weft_wire::MacAddr> {
+    container.endpoints.iter().filter(|_| container.running).filter_map(|endpoint| endpoint.mac)
+}
