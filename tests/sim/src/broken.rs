@@ -82,6 +82,8 @@ pub(crate) enum Broken {
     NoSeeking,
     /// A container is open at once, whoever has had its address.
     NoReuse,
+    /// Every copy of a service with data gets clients.
+    NoHomes,
     /// The roster admits no host; only a valid certificate does.
     NoRoster,
     /// No host applies a rotation of the network key.
@@ -115,7 +117,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 53] = [
+    pub(crate) const ALL: [Self; 54] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -154,6 +156,7 @@ impl Broken {
         Self::NoReserves,
         Self::NoSeeking,
         Self::NoReuse,
+        Self::NoHomes,
         Self::NoRoster,
         Self::NoSuccessions,
         Self::HiddenKeys,
@@ -213,6 +216,7 @@ impl Broken {
             Self::NoReserves => "reserves",
             Self::NoSeeking => "seeking",
             Self::NoReuse => "reuse",
+            Self::NoHomes => "homes",
             Self::NoRoster => "roster",
             Self::NoSuccessions => "successions",
             Self::HiddenKeys => "compared-keys",
@@ -273,6 +277,7 @@ impl Broken {
             Self::NoReserves => "a host asks for a share of each range before its first container",
             Self::NoSeeking => "hosts of the roster are dialled at their last addresses",
             Self::NoReuse => "a container is closed until no host has its predecessor's labels in force",
+            Self::NoHomes => "only the home of a service with data gets clients",
             Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
             Self::NoSuccessions => "a host applies a rotation of the network key",
             Self::HiddenKeys => "hosts with different network keys warn of each other",
@@ -333,6 +338,7 @@ impl Broken {
             Self::NoReserves => &["lacks a share"],
             Self::NoSeeking => &["cannot connect to"],
             Self::NoReuse => &["by its predecessor's labels"],
+            Self::NoHomes => &["clients reach two copies"],
             Self::NoRoster => &["cannot connect", "has lost a connection"],
             Self::NoSuccessions => &["trusts other keys"],
             Self::HiddenKeys => &["is not named"],
@@ -377,6 +383,7 @@ impl Broken {
             Self::NoUndo | Self::NoEndings => "endpoints",
             Self::UnknownLoad => "saturated",
             Self::NoReuse => "reuse",
+            Self::NoHomes => "homes",
             Self::NoRoster
             | Self::NoSuccessions
             | Self::HiddenKeys
@@ -423,6 +430,7 @@ impl Broken {
             Self::NoReserves => Some(weft_peer::Rule::Reserves),
             Self::NoSeeking => Some(weft_peer::Rule::Seeking),
             Self::NoReuse => Some(weft_peer::Rule::Reuse),
+            Self::NoHomes => Some(weft_peer::Rule::Homes),
             Self::NoRoster => Some(weft_peer::Rule::Roster),
             Self::NoSuccessions => Some(weft_peer::Rule::Successions),
             Self::HiddenKeys => Some(weft_peer::Rule::ComparedKeys),

@@ -47,6 +47,7 @@ mod endpoints;
 mod ephemeral;
 mod floods;
 mod handover;
+mod homes;
 mod kernel;
 mod kubernetes;
 mod lines;
