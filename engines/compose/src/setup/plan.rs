@@ -75,7 +75,7 @@ impl<'a> Plan<'a> {
         let needs = std::mem::take(&mut self.kept).into_iter();
         let losses = BTreeSet::from_iter(needs.map(|Need { service, wait, .. }| match wait.condition {
             Condition::Only => format!("outdated files can start {service} on a second host"),
-            Condition::Started | Condition::Healthy | Condition::Completed => {
+            Condition::Started | Condition::Healthy | Condition::Completed | Condition::Deployed => {
                 format!("{service} will not wait for {}", wait.service)
             }
         }));
