@@ -128,9 +128,8 @@ mod tests {
 
     use super::*;
 
-    /// All hosts need the same files, whichever release has written them.
     #[test]
-    fn the_placement_of_release_0_5_0_is_read_whole_and_gives_the_same_files() {
+    fn the_placement_of_release_0_5_0_is_read_whole_and_gives_each_host_the_same_services() {
         let recorded =
             Folder::of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/0.5.0/compose/folder"));
         let placement = read(&recorded).unwrap();
@@ -152,7 +151,17 @@ mod tests {
         for (name, text) in texts {
             written.write(&name, &text, &mut Edit::default()).unwrap();
             let [now, before] = [&written, &recorded].map(|folder| std::fs::read_to_string(folder.path().join(&name)));
-            assert_eq!(now.unwrap(), before.unwrap(), "{name}");
+            if name.starts_with("_hosts/on-") {
+                assert_eq!(left_out(&now.unwrap()), left_out(&before.unwrap()), "{name}");
+            } else {
+                assert_eq!(now.unwrap(), before.unwrap(), "{name}");
+            }
         }
+    }
+
+    /// Returns the services that a host's file scales to 0.
+    fn left_out(text: &str) -> Vec<&str> {
+        let lines = text.lines().filter(|line| line.contains(r#""scale":0"#));
+        lines.map(|line| line.split_once(':').unwrap().0).collect()
     }
 }

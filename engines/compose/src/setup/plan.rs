@@ -19,6 +19,8 @@ use crate::provider::{Condition, Wait};
 
 /// The name that stands for all hosts that the placement does not name. No host can have it.
 pub(super) const OTHER_HOSTS: &str = "+other";
+/// The provider that compares the placement with the homes of the services.
+const PLACEMENT_PROVIDER: &str = "weft-placement";
 
 /// A project on its hosts.
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(super) struct Plan<'a> {
     kept: Vec<Need<'a>>,
     /// The dependencies that will not wait, because they would close a circle.
     dropped: Vec<Need<'a>>,
+    has_providers: bool,
 }
 
 /// A condition for the start of a service on one host.
@@ -42,11 +45,11 @@ struct Need<'a> {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(project: &'a Project, placement: &'a Placement) -> Self {
-        let mut plan = Self { project, placement, kept: Vec::new(), dropped: Vec::new() };
+        let mut plan = Self { project, placement, kept: Vec::new(), dropped: Vec::new(), has_providers: true };
         let mut needs = Vec::new();
         for host in plan.hosts() {
             for (name, service) in project.services.iter().filter(|(name, _)| plan.runs_on(name, host)) {
-                let waits = plan.waits_of(name, service, host).into_iter();
+                let waits = plan.waits_of(service, host).into_iter();
                 needs.extend(waits.map(|(wait, is_required)| Need { host, service: name, wait, is_required }));
             }
         }
@@ -72,48 +75,74 @@ impl<'a> Plan<'a> {
 
     /// Gives up all conditions, for a Compose that has no providers. Returns a sentence about that.
     pub(super) fn drop_providers(&mut self) -> String {
+        self.has_providers = false;
         let needs = std::mem::take(&mut self.kept).into_iter();
-        let losses = BTreeSet::from_iter(needs.map(|Need { service, wait, .. }| match wait.condition {
-            Condition::Only => format!("outdated files can start {service} on a second host"),
-            Condition::Started | Condition::Healthy | Condition::Completed | Condition::Deployed => {
-                format!("{service} will not wait for {}", wait.service)
-            }
-        }));
+        let mut losses =
+            BTreeSet::from_iter(needs.map(|need| format!("{} will not wait for {}", need.service, need.wait.service)));
+        losses.insert("`up` will not refuse to start a service away from its data".to_owned());
         format!("this Compose is too old for provider services, so {}: upgrade it", joined(losses, ", "))
     }
 
     /// Returns what a host adds to the project's `services`.
     pub(super) fn services_for(&self, host: &str) -> BTreeMap<String, Value> {
         let mut services = additions::services(self.project, &self.placement.discovery);
-        for (name, service) in &self.project.services {
-            let needs = Vec::from_iter(self.kept.iter().filter(|need| need.host == host && need.service == name));
-            let mut options: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            for need in &needs {
-                let option = if need.is_required { "require" } else { "prefer" };
-                options.entry(option).or_default().push(need.wait.to_string());
-            }
-            if !self.runs_on(name, host) {
-                // `up` reads the one number and `start` the other, and Compose refuses them if they differ.
-                let absent = services.entry(name.clone()).or_default();
-                absent["scale"] = 0.into();
-                absent["deploy"]["replicas"] = 0.into();
-                absent["pull_policy"] = "never".into();
-            } else if !options.is_empty() {
-                let provider = |options| json!({ "provider": { "type": "weft", "options": options }, "profiles": service.profiles });
-                let mut last = format!("weft-before-{name}");
-                services.insert(last.clone(), provider(options));
-                // Compose 5 cancels what depends on a failed provider a moment late, and may create the container that
-                // was refused. A provider without conditions spends that moment.
-                if needs.iter().any(|need| need.wait.condition == Condition::Only) {
-                    let mut pause = provider(BTreeMap::new());
-                    pause["depends_on"] = json!([last]);
-                    last = format!("weft-pause-{name}");
-                    services.insert(last.clone(), pause);
-                }
-                services.entry(name.clone()).or_default()["depends_on"] = json!([last]);
-            }
+        for name in self.project.services.keys().filter(|name| !self.runs_on(name, host)) {
+            // `up` reads the one number and `start` the other, and Compose refuses them if they differ.
+            let absent = services.entry(name.clone()).or_default();
+            absent["scale"] = 0.into();
+            absent["deploy"]["replicas"] = 0.into();
+            absent["pull_policy"] = "never".into();
+        }
+        if self.has_providers && !self.placement.hosts().is_empty() {
+            self.add_providers(host, &mut services);
         }
         services
+    }
+
+    fn add_providers(&self, host: &str, services: &mut BTreeMap<String, Value>) {
+        let mut placed = Vec::new();
+        for (name, service) in &self.project.services {
+            let mut providers = Vec::new();
+            // The files do not show all data, since an image can bring a volume. A service of other hosts depends on
+            // the provider too, so that a refusal keeps the container that it may still have here.
+            if let Some(hosts) = self.placement.hosts_of(name) {
+                placed
+                    .push(Wait { service: name.clone(), condition: Condition::Only, hosts: hosts.clone() }.to_string());
+                providers.push(PLACEMENT_PROVIDER.to_owned());
+            }
+            let options = self.options_before(name, host);
+            if !options.is_empty() {
+                let mut before = provider(&json!(options));
+                before["profiles"] = json!(service.profiles);
+                before["depends_on"] = json!([PLACEMENT_PROVIDER]);
+                let before_name = format!("weft-before-{name}");
+                services.insert(before_name.clone(), before);
+                providers.push(before_name);
+            }
+            if !providers.is_empty() {
+                services.entry(name.clone()).or_default()["depends_on"] = json!(providers);
+            }
+        }
+        services.insert(PLACEMENT_PROVIDER.to_owned(), provider(&json!({ "host": [host], "require": placed })));
+    }
+
+    /// Returns the options of the provider that runs before a service; none if it needs no provider on this host.
+    fn options_before(&self, service: &str, host: &str) -> BTreeMap<&'static str, Vec<String>> {
+        let mut options: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for need in self.kept.iter().filter(|need| need.host == host && need.service == service) {
+            let mut wait = need.wait.clone();
+            if wait.condition == Condition::Completed {
+                wait.condition = Condition::Deployed;
+            }
+            let option = if need.is_required { "require" } else { "prefer" };
+            options.entry(option).or_default().push(wait.to_string());
+        }
+        let is_awaited_job =
+            self.kept.iter().any(|need| need.wait.service == service && need.wait.condition == Condition::Completed);
+        if is_awaited_job && self.runs_on(service, host) {
+            options.insert("job", vec![service.to_owned()]);
+        }
+        options
     }
 
     /// Returns the table of the services, in an order in which they can start.
@@ -122,7 +151,7 @@ impl<'a> Plan<'a> {
         names.sort_by_cached_key(|name| self.dependencies_of(name).len());
         let rows = names.into_iter().map(|name| {
             let hosts = self.placement.hosts_of(name).map_or_else(|| "(any)".to_owned(), |hosts| joined(hosts, ","));
-            let needs = self.kept.iter().filter(|need| need.service == name && need.wait.condition != Condition::Only);
+            let needs = self.kept.iter().filter(|need| need.service == name);
             let waits = BTreeSet::from_iter(needs.map(|need| format!("{} {}", need.wait.service, need.wait.condition)));
             vec![name.clone(), hosts, or_dash(Some(joined(waits, ", ")))]
         });
@@ -175,11 +204,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the conditions for a service's start on a host that Compose cannot see, each with whether it is required.
-    fn waits_of(&self, name: &str, service: &Service, host: &str) -> Vec<(Wait, bool)> {
+    fn waits_of(&self, service: &Service, host: &str) -> Vec<(Wait, bool)> {
         let mut waits = Vec::new();
-        if let Some(hosts) = self.placement.hosts_of(name).filter(|_| self.has_data(service)) {
-            waits.push((Wait { service: name.to_owned(), condition: Condition::Only, hosts: hosts.clone() }, true));
-        }
         for (other, dependency) in &service.depends_on {
             if let Some(hosts) = self.placement.hosts_of(other).filter(|hosts| !hosts.contains(host)) {
                 let condition = condition_of(dependency);
@@ -210,8 +236,12 @@ impl<'a> Plan<'a> {
 
 impl Need<'_> {
     fn awaited_hosts(&self) -> impl Iterator<Item = &str> {
-        self.wait.hosts.iter().map(String::as_str).filter(|_| self.wait.condition != Condition::Only)
+        self.wait.hosts.iter().map(String::as_str)
     }
+}
+
+fn provider(options: &Value) -> Value {
+    json!({ "provider": { "type": "weft", "options": options } })
 }
 
 fn condition_of(dependency: &Dependency) -> Condition {
@@ -242,21 +272,51 @@ mod tests {
         let (project, placement) = shop(json!({ "db": ["a"], "web": ["b", "c"], "proxy": ["c"] }));
         let plan = Plan::new(&project, &placement);
         let services = plan.services_for("c");
-        assert_eq!(Vec::from_iter(services.keys()), ["db", "web", "weft-before-web"]);
+        assert_eq!(Vec::from_iter(services.keys()), ["db", "proxy", "web", "weft-before-web", "weft-placement"]);
         assert_eq!(services["db"]["scale"], 0);
         assert_eq!(services["weft-before-web"]["provider"]["options"], json!({ "require": ["db:healthy:a"] }));
-        assert!(plan.services_for(OTHER_HOSTS).values().all(|service| service["scale"] == 0));
+        assert!(project.services.keys().all(|name| plan.services_for(OTHER_HOSTS)[name]["scale"] == 0));
         assert!(plan.gaps().is_empty());
     }
 
     #[test]
-    fn a_service_with_data_does_not_depend_directly_on_the_provider_that_may_refuse_it() {
-        let (project, placement) = shop(json!({ "db": ["a"] }));
-        let services = Plan::new(&project, &placement).services_for("a");
-        assert_eq!(services["db"]["depends_on"], json!(["weft-pause-db"]));
-        assert_eq!(services["weft-pause-db"]["depends_on"], json!(["weft-before-db"]));
-        assert_eq!(services["weft-pause-db"]["provider"]["options"], json!({}));
-        assert_eq!(services["weft-before-db"]["provider"]["options"], json!({ "require": ["db:only:a"] }));
+    fn every_placed_service_depends_on_the_one_provider_that_checks_the_placement() {
+        let (project, placement) = shop(json!({ "db": ["a"], "web": ["b", "c"] }));
+        let plan = Plan::new(&project, &placement);
+        for host in ["a", OTHER_HOSTS] {
+            let services = plan.services_for(host);
+            let options = json!({ "host": [host], "require": ["db:only:a", "web:only:b,c"] });
+            assert_eq!(services["weft-placement"], provider(&options));
+            assert_eq!(services["db"]["depends_on"], json!(["weft-placement"]));
+            assert_eq!(services["web"]["depends_on"], json!(["weft-placement"]));
+        }
+        let services = plan.services_for("b");
+        assert_eq!(services["web"]["depends_on"], json!(["weft-placement", "weft-before-web"]));
+        assert_eq!(services["weft-before-web"]["depends_on"], json!(["weft-placement"]));
+    }
+
+    #[test]
+    fn a_job_that_another_host_awaits_is_announced_on_its_own_hosts() {
+        let (mut project, placement) = shop(json!({ "db": ["a"], "web": ["b"], "proxy": ["c"] }));
+        let on_web = project.services.get_mut("proxy").unwrap().depends_on.get_mut("web").unwrap();
+        on_web.condition = "service_completed_successfully".to_owned();
+        let plan = Plan::new(&project, &placement);
+        let options = &plan.services_for("b")["weft-before-web"]["provider"]["options"];
+        assert_eq!(*options, json!({ "job": ["web"], "require": ["db:healthy:a"] }));
+        let waiting = plan.services_for("c");
+        assert_eq!(waiting["weft-before-proxy"]["provider"]["options"], json!({ "require": ["web:deployed:b"] }));
+        assert!(!waiting.contains_key("weft-before-web"));
+        assert!(plan.table().text(false).contains("web completed"));
+    }
+
+    #[test]
+    fn a_compose_without_providers_gets_none() {
+        let (project, placement) = shop(json!({ "db": ["a"], "web": ["b"], "proxy": ["b"] }));
+        let mut plan = Plan::new(&project, &placement);
+        assert!(plan.drop_providers().contains("web will not wait for db"));
+        let services = plan.services_for("b");
+        assert_eq!(Vec::from_iter(services.keys()), ["db"]);
+        assert_eq!(services["db"].get("depends_on"), None);
     }
 
     #[test]
