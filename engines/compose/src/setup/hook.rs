@@ -4,12 +4,14 @@
 //! rewritten.
 
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use anyhow::Context;
 use weft_api::values::{decoded, unquoted, without_remark};
 
 use super::files::{self, Edit};
 use super::folder::{FILE, Form, INCLUDE};
+use super::storage::absolute;
 
 /// The names of a project's main file, in the order in which Compose looks for them, each with its override file.
 const MAIN_FILES: [(&str, &str); 4] = [
@@ -48,6 +50,15 @@ impl Hook {
         )?;
         let file = existing_overrides().next().unwrap_or(of_main_file);
         Ok(Self { file, project_directory: PathBuf::new() })
+    }
+
+    /// Returns the project's folder as it stands in the paths that Compose prints.
+    pub(super) fn absolute_directory(&self) -> anyhow::Result<PathBuf> {
+        let real = env::current_dir().context("cannot find the working directory")?;
+        // Compose keeps the symbolic links by which the shell has come here.
+        let of_shell = env::var_os("PWD").map(PathBuf::from);
+        let of_shell = of_shell.filter(|path| path.is_absolute() && fs::canonicalize(path).is_ok_and(|to| to == real));
+        Ok(absolute(&of_shell.unwrap_or(real), &self.project_directory))
     }
 
     /// Returns a note for each override file that Compose does not load.

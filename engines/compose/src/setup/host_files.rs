@@ -141,7 +141,7 @@ mod tests {
             "db": { "volumes": [{ "type": "volume", "source": "data", "target": "/data" }] },
             "web": { "depends_on": { "db": { "condition": "service_started", "required": true } } },
         });
-        let project = json!({ "name": "shop", "services": services, "volumes": { "data": {} } });
+        let project = json!({ "name": "shop", "services": services, "volumes": { "data": { "name": "shop_data" } } });
         let project: Project = serde_json::from_value(project).unwrap();
         let texts = by_host(&Plan::new(&project, &placement));
         assert_eq!(texts.len(), in_hosts(&recorded).len() + 1);

@@ -16,6 +16,7 @@ mod placement;
 mod plan;
 mod project;
 mod service;
+mod storage;
 mod subnets;
 mod surroundings;
 
@@ -103,7 +104,7 @@ impl Setup {
             Some(Form::SingleFile) => {}
         }
         caller.print_notes(&self.hook.hidden_overrides());
-        let project = Project::read_without_weft()?;
+        let project = Project { directory: self.hook.absolute_directory()?, ..Project::read_without_weft()? };
         let has_other_use = !args.place.is_empty() || !args.discovery.is_empty() || self.form == Some(Form::Folder);
         ensure!(
             has_other_use || project.own_networks().next().is_some(),

@@ -8,6 +8,7 @@ use weft_docker::compose_folder::is_in_host_names;
 use weft_terminal::output::joined;
 
 use super::project::Project;
+use super::storage::{Storage, Tie};
 
 /// The most shared things that a message names.
 const MAX_NAMED: usize = 3;
@@ -40,6 +41,7 @@ fn host_name(text: &str) -> anyhow::Result<String> {
 pub(super) fn decide(project: &Project, recorded: Placement, changes: &[Place]) -> anyhow::Result<Placement> {
     let mut placement = Placement::default();
     placement.given = recorded.given;
+    placement.shared = recorded.shared;
     placement.given.retain(|service, _| changes.iter().all(|change| change.service != *service));
     for Place { service, hosts } in changes.iter().filter(|change| !change.hosts.is_empty()) {
         ensure!(
@@ -63,7 +65,7 @@ pub(super) fn decide(project: &Project, recorded: Placement, changes: &[Place]) 
             placement.derived.insert(name.clone(), [host_name(host)?].into());
         }
     }
-    for group in groups(project) {
+    for group in groups(project, &Storage::new(project, &placement.shared)) {
         group.keep_together(&mut placement)?;
     }
     Ok(placement)
@@ -78,15 +80,12 @@ pub(super) struct Group<'a> {
 }
 
 /// Returns the groups of a project, of which no two have a service in common.
-pub(super) fn groups(project: &Project) -> Vec<Group<'_>> {
+pub(super) fn groups<'a>(project: &'a Project, storage: &Storage<'a>) -> Vec<Group<'a>> {
     let mut users: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-    let mounts = project.services.values().flat_map(|service| project.local_mounts(service));
-    let written = BTreeSet::from_iter(mounts.filter(|mount| !mount.read_only).map(|mount| &mount.source));
+    for Tie { users: pair, storage } in &storage.ties {
+        users.entry(storage.clone()).or_default().extend(pair);
+    }
     for (name, service) in &project.services {
-        for mount in service.volumes.iter().filter(|mount| !mount.source.is_empty() && written.contains(&mount.source))
-        {
-            users.entry(format!("the volume {}", mount.source)).or_default().insert(name);
-        }
         for (key, lender) in service.borrowings() {
             let named = project.services.iter().find(|(_, other)| other.container_name == lender);
             let lender = named.map_or(lender, |(other, _)| other);
@@ -172,7 +171,8 @@ mod tests {
     #[test]
     fn services_that_are_tied_by_many_things_are_one_group() {
         let project = project();
-        assert_eq!(Vec::from_iter(groups(&project).iter().map(|group| group.services.len())), [3]);
+        let groups = groups(&project, &Storage::new(&project, &BTreeSet::new()));
+        assert_eq!(Vec::from_iter(groups.iter().map(|group| group.services.len())), [3]);
     }
 
     fn decided(recorded: Placement, places: &[&str]) -> anyhow::Result<Placement> {
@@ -193,7 +193,7 @@ mod tests {
             "sidecar": { "network_mode": "service:backup" },
             "web": { "volumes": harmless },
         });
-        let volumes = json!({ "data": {}, "filer": { "driver_opts": { "type": "nfs" } } });
+        let volumes = json!({ "data": { "name": "shop_data" }, "filer": { "name": "shop_filer", "driver_opts": { "type": "nfs" } } });
         serde_json::from_value(json!({ "services": services, "volumes": volumes })).unwrap()
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use weft_api::compose::Placement;
+use weft_api::compose::{Hosts, Placement};
 use weft_terminal::output::joined;
 use weft_terminal::table::{Table, or_dash};
 
@@ -15,6 +15,7 @@ use super::additions;
 use super::placement::groups;
 use super::project::Project;
 use super::service::{Dependency, Service};
+use super::storage::{Storage, Tie};
 use crate::provider::{Condition, Wait};
 
 /// The name that stands for all hosts that the placement does not name. No host can have it.
@@ -27,6 +28,7 @@ const PLACEMENT_PROVIDER: &str = "weft-placement";
 pub(super) struct Plan<'a> {
     project: &'a Project,
     pub(super) placement: &'a Placement,
+    storage: Storage<'a>,
     /// The conditions that a provider ensures.
     kept: Vec<Need<'a>>,
     /// The dependencies that will not wait, because they would close a circle.
@@ -45,7 +47,8 @@ struct Need<'a> {
 
 impl<'a> Plan<'a> {
     pub(super) fn new(project: &'a Project, placement: &'a Placement) -> Self {
-        let mut plan = Self { project, placement, kept: Vec::new(), dropped: Vec::new(), has_providers: true };
+        let storage = Storage::new(project, &placement.shared);
+        let mut plan = Self { project, placement, storage, kept: Vec::new(), dropped: Vec::new(), has_providers: true };
         let mut needs = Vec::new();
         for host in plan.hosts() {
             for (name, service) in project.services.iter().filter(|(name, _)| plan.runs_on(name, host)) {
@@ -92,6 +95,11 @@ impl<'a> Plan<'a> {
             absent["scale"] = 0.into();
             absent["deploy"]["replicas"] = 0.into();
             absent["pull_policy"] = "never".into();
+            if let Some(hosts) = self.placement.hosts_of(name).filter(|_| self.storage.sees_data(name)) {
+                let mut mounts = absent["volumes"].as_array().cloned().unwrap_or_default();
+                mounts.push(missing_mount(name, hosts));
+                absent["volumes"] = mounts.into();
+            }
         }
         if self.has_providers && !self.placement.hosts().is_empty() {
             self.add_providers(host, &mut services);
@@ -167,22 +175,38 @@ impl<'a> Plan<'a> {
                 "{service} on {host} will not wait for {other}, since their hosts would wait for each other: if it must, place {other} on {host} too"
             ));
         }
-        for group in groups(self.project).iter().filter(|group| !group.services.iter().any(|name| self.is_placed(name)))
+        for group in groups(self.project, &self.storage)
+            .iter()
+            .filter(|group| !group.services.iter().any(|name| self.is_placed(name)))
         {
             notes.push(format!("{}: run them on one host", group.describe()));
         }
+        notes.extend(self.jobs_apart_from_data());
         if self.placement.hosts().is_empty() {
             notes.extend(self.advice_to_place());
             return notes;
         }
         for (name, _) in
-            self.project.services.iter().filter(|(name, found)| !self.is_placed(name) && self.has_data(found))
+            self.project.services.iter().filter(|(name, _)| !self.is_placed(name) && self.storage.has_data(name))
         {
             notes.push(format!(
                 "{name} is not placed, so each host runs it with data of its own: add `--place {name}=HOST`"
             ));
         }
         notes
+    }
+
+    fn jobs_apart_from_data(&self) -> impl Iterator<Item = String> {
+        let mut notes = BTreeMap::new();
+        for Tie { users: [job, service], storage } in &self.storage.ties_of_jobs {
+            if let Some(hosts) = self.placement.hosts_of(service) {
+                notes.entry(job).or_insert(format!(
+                    "the job {job} shares {storage} with {service}, but jobs cannot be placed, so it runs without that data on all hosts but {}: make it a service",
+                    joined(hosts, " and ")
+                ));
+            }
+        }
+        notes.into_values()
     }
 
     fn advice_to_place(&self) -> Vec<String> {
@@ -196,7 +220,7 @@ impl<'a> Plan<'a> {
                 notes.push(format!("without a placement, {name} does not wait for {awaited} on another host"));
             }
         }
-        let example = services.iter().find(|(_, service)| self.has_data(service)).map_or("SERVICE", |(name, _)| name);
+        let example = services.keys().find(|name| self.storage.has_data(name)).map_or("SERVICE", String::as_str);
         notes.push(format!(
             "no service is placed, so a plain `docker compose up -d` starts all of them on each host: say where each belongs, as in `weft setup compose --place {example}=HOST`"
         ));
@@ -221,10 +245,6 @@ impl<'a> Plan<'a> {
         self.placement.hosts_of(service).is_some()
     }
 
-    fn has_data(&self, service: &Service) -> bool {
-        self.project.local_mounts(service).any(|mount| !mount.read_only && !mount.is_file())
-    }
-
     /// Returns a service with all that it depends on, directly or not.
     fn dependencies_of<'b>(&'b self, service: &'b str) -> BTreeSet<&'b str> {
         closure(vec![service], |name| {
@@ -238,6 +258,14 @@ impl Need<'_> {
     fn awaited_hosts(&self) -> impl Iterator<Item = &str> {
         self.wait.hosts.iter().map(String::as_str)
     }
+}
+
+/// Returns a mount with which Docker refuses to create a container, as for `run` or `--scale`. Docker's error has the
+/// path, which is therefore the message.
+fn missing_mount(service: &str, hosts: &Hosts) -> Value {
+    let hosts = joined(hosts, "-and-");
+    let source = format!("/run/weft/{service}-has-its-data-on-{hosts}/run-it-there-or-see-weft-project-take");
+    json!({ "type": "bind", "source": source, "target": "/.weft-elsewhere", "bind": { "create_host_path": false } })
 }
 
 fn provider(options: &Value) -> Value {
@@ -307,6 +335,33 @@ mod tests {
         assert_eq!(waiting["weft-before-proxy"]["provider"]["options"], json!({ "require": ["web:deployed:b"] }));
         assert!(!waiting.contains_key("weft-before-web"));
         assert!(plan.table().text(false).contains("web completed"));
+    }
+
+    #[test]
+    fn docker_cannot_create_a_service_that_sees_data_on_another_host() {
+        let (mut project, mut placement) = shop(json!({ "db": ["a"], "backup": ["a"], "web": ["a"] }));
+        let backup = json!({ "volumes": [{ "type": "volume", "source": "data", "read_only": true }] });
+        project.services.insert("backup".to_owned(), serde_json::from_value(backup).unwrap());
+        placement.discovery.insert("db".to_owned());
+        let plan = Plan::new(&project, &placement);
+        let elsewhere = plan.services_for(OTHER_HOSTS);
+        let mount = &elsewhere["backup"]["volumes"][0];
+        assert!(mount["source"].as_str().unwrap().starts_with("/run/weft/backup-has-its-data-on-a/"));
+        assert_eq!(mount["bind"]["create_host_path"], false);
+        assert_eq!(elsewhere["db"]["volumes"][0]["target"], "/var/run/docker.sock");
+        assert_eq!(elsewhere["db"]["volumes"][1], missing_mount("db", &placement.given["db"]));
+        assert_eq!(elsewhere["web"].get("volumes"), None);
+        assert_eq!(plan.services_for("a")["backup"].get("volumes"), None);
+    }
+
+    #[test]
+    fn a_job_that_shares_storage_with_a_placed_service_is_named() {
+        let (mut project, placement) = shop(json!({ "db": ["a"], "web": ["a"], "proxy": ["a"] }));
+        let dump = json!({ "volumes": [{ "type": "volume", "source": "data", "read_only": true }] });
+        project.jobs = serde_json::from_value(json!({ "dump": dump, "mail": {} })).unwrap();
+        let notes = Plan::new(&project, &placement).gaps();
+        assert_eq!(notes.len(), 1);
+        assert!(notes[0].starts_with("the job dump shares the volume data with db"), "{notes:?}");
     }
 
     #[test]

@@ -2,26 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 use weft_api::Cidr;
-use weft_api::compose::is_of_system;
+use weft_attach::docker_client::storage::mounts_network_file_system;
 use weft_docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 use weft_rules::nft::Ip;
 
 use super::folder::{NONE, SELECTOR, SERVICES_SELECTOR};
-use super::service::{Mount, Service};
+use super::service::Service;
 
 /// The option that leaves a bridge without an address, so that another machine on it can be the gateway.
 const NO_GATEWAY_OPTION: &str = "com.docker.network.bridge.inhibit_ipv4";
 /// The older spelling of `enable_ipv6`.
 const IPV6_OPTION: &str = "com.docker.network.enable_ipv6";
-/// The types of volumes whose data all hosts share.
-const NETWORK_FILE_SYSTEMS: [&str; 5] = ["nfs", "nfs4", "cifs", "ceph", "glusterfs"];
 
 /// A project with the services of all its profiles.
 #[derive(Debug, Default, Deserialize)]
@@ -30,7 +28,12 @@ pub(super) struct Project {
     pub(super) name: String,
     pub(super) networks: BTreeMap<String, Network>,
     pub(super) services: BTreeMap<String, Service>,
-    volumes: BTreeMap<String, Volume>,
+    /// The top-level `jobs` of Compose 5.8, which have the mounts of services but cannot be scaled.
+    pub(super) jobs: BTreeMap<String, Service>,
+    pub(super) volumes: BTreeMap<String, Volume>,
+    /// The absolute path of the project's folder. Compose does not print it, so the caller fills it in.
+    #[serde(skip)]
+    pub(super) directory: PathBuf,
     /// The reason why Compose cannot read the services of the inactive profiles, which are left out.
     #[serde(skip)]
     pub(super) profile_error: Option<String>,
@@ -69,7 +72,9 @@ struct Pool {
 /// The definition of a named volume.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Volume {
+pub(super) struct Volume {
+    /// Docker's name for the volume.
+    pub(super) name: String,
     driver: String,
     driver_opts: BTreeMap<String, String>,
 }
@@ -145,21 +150,18 @@ impl Project {
         let unread = self.profile_error.iter().map(|why| format!("the services of other profiles are left out: {why}"));
         networks.chain(services).chain(unread).collect()
     }
-
-    /// Returns the volumes and the paths on the host that a service mounts, of which each host has its own.
-    pub(super) fn local_mounts<'a>(&self, service: &'a Service) -> impl Iterator<Item = &'a Mount> {
-        service.volumes.iter().filter(|mount| match mount.kind.as_str() {
-            "bind" => !is_of_system(Path::new(&mount.source)),
-            "volume" => self.volumes.get(&mount.source).is_none_or(Volume::is_local),
-            _ => false,
-        })
-    }
 }
 
 impl Volume {
-    fn is_local(&self) -> bool {
-        let kind = self.driver_opts.get("type").map_or("", String::as_str);
-        ["", "local"].contains(&self.driver.as_str()) && !NETWORK_FILE_SYSTEMS.contains(&kind)
+    /// Returns whether the definition gives each host a volume of its own.
+    pub(super) fn is_local(&self) -> bool {
+        ["", "local"].contains(&self.driver.as_str()) && !mounts_network_file_system(&self.driver_opts)
+    }
+
+    /// Returns the folder of the host of which the volume is a bind mount, if it is one.
+    pub(super) fn bound_path(&self) -> Option<&str> {
+        let is_bind = self.driver_opts.get("o")?.split(',').any(|option| ["bind", "rbind"].contains(&option.trim()));
+        self.driver_opts.get("device").filter(|_| is_bind).map(String::as_str)
     }
 }
 
