@@ -44,7 +44,7 @@ pub(super) fn read(folder: &Folder) -> anyhow::Result<Placement> {
 pub(super) fn write(folder: &Folder, plan: &Plan<'_>, edit: &mut Edit) -> anyhow::Result<()> {
     let hosts = plan.placement.hosts();
     let for_all = plan.services_for(OTHER_HOSTS);
-    if hosts.is_empty() && for_all.is_empty() {
+    if hosts.is_empty() && for_all.is_empty() && plan.placement.shared.is_empty() {
         remove(folder, edit)?;
         return folder.prepare(edit);
     }

@@ -16,6 +16,7 @@ mod placement;
 mod plan;
 mod project;
 mod service;
+mod shared;
 mod storage;
 mod subnets;
 mod surroundings;
@@ -32,6 +33,7 @@ use self::networks::Networks;
 use self::placement::Place;
 use self::plan::Plan;
 use self::project::{Network, Project};
+use self::shared::Shared;
 use self::surroundings::Surroundings;
 use crate::provider;
 
@@ -50,6 +52,12 @@ pub struct SetupComposeArgs {
     /// Give a service Docker's socket back
     #[arg(long, value_name = "SERVICE", conflicts_with = "undo")]
     pub no_discovery: Vec<String>,
+    /// Declare that all hosts see the same files in a volume or a folder, so that its services may run apart
+    #[arg(long, value_name = "VOLUME|PATH", conflicts_with = "undo")]
+    pub shared: Vec<String>,
+    /// Take that declaration back
+    #[arg(long, value_name = "VOLUME|PATH", conflicts_with = "undo")]
+    pub no_shared: Vec<String>,
     /// Move a project from weft's network driver to Docker's bridges, at its next `docker compose up -d`
     #[arg(long = "move", conflicts_with = "undo")]
     pub moves: bool,
@@ -118,12 +126,16 @@ impl Setup {
             project.name
         );
 
-        let recorded = host_files::read(&self.folder)?;
+        let mut recorded = host_files::read(&self.folder)?;
+        let found = surroundings.shared.clone();
+        let shared = Shared::decide(&project, &recorded.shared, found, &args.shared, &args.no_shared)?;
+        recorded.shared.clone_from(&shared.all);
         let discovery = additions::decide(&project, recorded.discovery.clone(), args)?;
         let mut placement = placement::decide(&project, recorded, &args.place)?;
         placement.discovery = discovery;
         self.write_fallback(caller, &project, &surroundings)?;
         self.put_on_bridges(caller, &project, &surroundings)?;
+        caller.print_notes(shared.describe().as_slice());
         caller.print_notes(&surroundings.describe_placement(&placement));
         self.place(caller, Plan::new(&project, &placement))
     }

@@ -125,7 +125,7 @@ impl Group<'_> {
         };
         if let Some((second, others)) = placed.find(|(_, others)| *others != hosts) {
             bail!(
-                "{first} cannot run on {} and {second} on {}, because {}: give them the same hosts, or mount with `:ro` what nobody writes",
+                "{first} cannot run on {} and {second} on {}, because {}: give them the same hosts, mount with `:ro` what nobody writes, or name storage that all hosts share with `--shared VOLUME|PATH`",
                 joined(&hosts, ","),
                 joined(&others, ","),
                 self.describe()
@@ -158,6 +158,7 @@ mod tests {
     fn a_placement_that_cannot_work_is_refused_with_its_reason() {
         for (place, reason) in [
             ("backup=a", "share the volume data"),
+            ("backup=a", "--shared"),
             ("sidecar=a,c", "`network_mode` takes from backup"),
             ("bd=a", "no service bd, but only backup, db"),
             ("db=../a", "cannot be a host"),
@@ -166,6 +167,15 @@ mod tests {
             let error = decided(Placement::default(), &[place]).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn services_whose_storage_all_hosts_share_can_run_apart() {
+        let mut recorded = Placement::default();
+        recorded.shared.insert("data".to_owned());
+        let placement = decided(recorded, &["backup=a"]).unwrap();
+        assert_eq!(json!(placement.derived), json!({ "db": ["c"], "sidecar": ["a"] }));
+        assert!(placement.shared.contains("data"));
     }
 
     #[test]

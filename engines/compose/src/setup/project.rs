@@ -14,7 +14,7 @@ use weft_docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK
 use weft_rules::nft::Ip;
 
 use super::folder::{NONE, SELECTOR, SERVICES_SELECTOR};
-use super::service::Service;
+use super::service::{Mount, Service};
 
 /// The option that leaves a bridge without an address, so that another machine on it can be the gateway.
 const NO_GATEWAY_OPTION: &str = "com.docker.network.bridge.inhibit_ipv4";
@@ -123,6 +123,11 @@ impl Project {
     pub(super) fn services_on(&self, network: &str) -> impl Iterator<Item = &str> {
         let services = self.services.iter().filter(move |(_, service)| service.networks.contains_key(network));
         services.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns the mounts of all services.
+    pub(super) fn mounts(&self) -> impl Iterator<Item = &Mount> {
+        self.services.values().flat_map(|service| &service.volumes)
     }
 
     /// Returns the addresses that services have chosen on a network.

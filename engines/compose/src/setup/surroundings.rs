@@ -14,6 +14,7 @@ use weft_terminal::output::joined;
 
 use super::ADVICE_TO_RECREATE;
 use super::project::Project;
+use super::shared::folders_on_network;
 
 /// The facts outside a project's files on which its subnets and its placement depend.
 #[derive(Debug, Default)]
@@ -30,6 +31,8 @@ pub(super) struct Surroundings {
     pub(super) hosts: Hosts,
     /// What those hosts have of the project's services.
     pub(super) services: Vec<ComposeService>,
+    /// The project's volumes and folders that this host has on network storage, in the form of `Placement::shared`.
+    pub(super) shared: BTreeSet<String>,
 }
 
 /// A network that this host's Docker has.
@@ -43,6 +46,7 @@ pub(super) struct Existing {
 impl Surroundings {
     pub(super) async fn survey(router: &Client, project: &Project) -> anyhow::Result<Self> {
         let mut found = Self { routes: Netlink::new()?.routed_subnets().await?, ..Self::default() };
+        found.shared = folders_on_network(project);
         if let Ok(network) = router.network().await {
             found.mtu = Some(network.mtu);
             found.networks = router.project_networks().await?;
@@ -61,6 +65,11 @@ impl Surroundings {
                 found.routes.extend(subnets);
             } else if let Some(carrier) = docker.driver_of_network(&network.name).await? {
                 found.existing.insert(network.name.clone(), Existing { carrier, subnets });
+            }
+        }
+        for (key, volume) in project.volumes.iter().filter(|(_, volume)| volume.is_local()) {
+            if docker.volume(&volume.name).await?.is_some_and(|existing| existing.is_shared()) {
+                found.shared.insert(key.clone());
             }
         }
         Ok(found)
