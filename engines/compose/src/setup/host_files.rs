@@ -24,7 +24,8 @@ use weft_docker::compose_folder::{ComposeFolder, HOST_VARIABLE, variable_of};
 use super::additions;
 use super::files::{self, Edit};
 use super::folder::{Folder, NONE, SERVICES, SERVICES_SELECTOR};
-use super::plan::{OTHER_HOSTS, Plan};
+use super::placement::{OTHER_HOSTS, all_hosts, runs_on};
+use super::plan::Plan;
 use super::project::Project;
 
 /// Reads the recorded placement, which is empty if there is none.
@@ -57,7 +58,7 @@ pub(super) fn write(folder: &Folder, plan: &Plan<'_>, edit: &mut Edit) -> anyhow
         edit.remove(former)?;
     }
     folder.prepare(edit)?;
-    plan.hosts().try_for_each(|host| check_loaded(plan, host))
+    all_hosts(plan.placement).try_for_each(|host| check_loaded(plan, host))
 }
 
 /// Returns the files of a project with placed services, by name.
@@ -77,7 +78,9 @@ fn by_host(plan: &Plan<'_>) -> BTreeMap<String, String> {
         ("_hosts/known.yaml".to_owned(), format!("x-weft-host: \"${{{HOST_VARIABLE}:?{unknown}}}\"\n")),
         ("_hosts/select.yaml".to_owned(), format!("include: [\"{}\"]\n", file_of(&choice))),
     ]);
-    texts.extend(plan.hosts().map(|host| (format!("_hosts/{}", file_of(host)), as_yaml(&plan.services_for(host)))));
+    texts.extend(
+        all_hosts(plan.placement).map(|host| (format!("_hosts/{}", file_of(host)), as_yaml(&plan.services_for(host)))),
+    );
     texts
 }
 
@@ -95,7 +98,7 @@ fn check_loaded(plan: &Plan<'_>, host: &str) -> anyhow::Result<()> {
     additions::check_loaded(&merged, &plan.placement.discovery)?;
     for (name, service) in merged.services {
         ensure!(
-            plan.runs_on(&name, host) || service.scale == Some(0),
+            runs_on(plan.placement, &name, host) || service.scale == Some(0),
             "Compose would start {name} on other hosts too: move its number of replicas in front of weft's lines in the override file"
         );
     }

@@ -2,13 +2,15 @@
 //!
 //! Compose itself reads the project (`project`). `networks` derives weft's settings from that, with `subnets` that are
 //! free in the `surroundings`. They are written into weft's `folder`, and `hook` makes Compose load that.
-//! The `placement` of each `service` gives a `plan`, which becomes the `host_files`.
+//! The `placement` keeps each `service` with its `storage`, unless that is `shared`. With the `waits` across hosts it
+//! gives a `plan`, which becomes the `host_files`, and whose `gaps` are printed.
 //!
 //! Invariant: the files change only if Compose then has the networks on weft, with all their settings.
 
 mod additions;
 mod files;
 mod folder;
+mod gaps;
 mod hook;
 mod host_files;
 mod networks;
@@ -20,6 +22,7 @@ mod shared;
 mod storage;
 mod subnets;
 mod surroundings;
+mod waits;
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
@@ -133,11 +136,13 @@ impl Setup {
         let discovery = additions::decide(&project, recorded.discovery.clone(), args)?;
         let mut placement = placement::decide(&project, recorded, &args.place)?;
         placement.discovery = discovery;
+        let plan = Plan::new(&project, &placement);
+        plan.waits.check_required()?;
         self.write_fallback(caller, &project, &surroundings)?;
         self.put_on_bridges(caller, &project, &surroundings)?;
         caller.print_notes(shared.describe().as_slice());
         caller.print_notes(&surroundings.describe_placement(&placement));
-        self.place(caller, Plan::new(&project, &placement))
+        self.place(caller, plan)
     }
 
     /// Returns whether the project's files put it on weft's network driver, or it runs there without a record.
@@ -160,7 +165,7 @@ impl Setup {
             host_files::write(&self.folder, &plan, &mut self.edit)?;
             caller.output.note(&loss);
         }
-        caller.print_notes(&plan.gaps());
+        caller.print_notes(&gaps::describe(&plan));
         let is_placed = !plan.placement.hosts().is_empty();
         let start = if is_placed { "run `docker compose up -d` there" } else { "start only its own services there" };
         let files = format!("{}, {FILE} and the folder {}", self.hook.file, self.folder.path().display());

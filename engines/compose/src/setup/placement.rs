@@ -1,6 +1,7 @@
 //! Decides where each service runs: by `--place`, else by a constraint, else beside those that it shares something with.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use anyhow::{Context, bail, ensure};
 use weft_api::compose::{Hosts, Placement};
@@ -10,15 +11,17 @@ use weft_terminal::output::joined;
 use super::project::Project;
 use super::storage::{Storage, Tie};
 
+/// The name that stands for all hosts that the placement does not name. No host can have it.
+pub(super) const OTHER_HOSTS: &str = "+other";
 /// The most shared things that a message names.
 const MAX_NAMED: usize = 3;
 
 /// The value of `--place`.
 #[derive(Debug, Clone)]
 pub struct Place {
-    service: String,
+    pub(super) service: String,
     /// The service's hosts; none to take its placement back.
-    hosts: Hosts,
+    pub(super) hosts: Hosts,
 }
 
 impl Place {
@@ -26,6 +29,12 @@ impl Place {
         let (service, hosts) = text.split_once('=').context("expected SERVICE=HOSTS, as in web=node01,node02")?;
         let hosts = hosts.split(',').map(str::trim).filter(|host| !host.is_empty()).map(host_name);
         Ok(Self { service: service.trim().to_owned(), hosts: hosts.collect::<Result<_, _>>()? })
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "--place {}={}", self.service, joined(&self.hosts, ","))
     }
 }
 
@@ -69,6 +78,15 @@ pub(super) fn decide(project: &Project, recorded: Placement, changes: &[Place]) 
         group.keep_together(&mut placement)?;
     }
     Ok(placement)
+}
+
+/// Returns the hosts of a placement, and [`OTHER_HOSTS`].
+pub(super) fn all_hosts(placement: &Placement) -> impl Iterator<Item = &str> {
+    placement.hosts().into_iter().chain([OTHER_HOSTS])
+}
+
+pub(super) fn runs_on(placement: &Placement, service: &str, host: &str) -> bool {
+    placement.hosts_of(service).is_none_or(|hosts| hosts.contains(host))
 }
 
 /// Services that must run on the same hosts.

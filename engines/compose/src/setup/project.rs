@@ -125,6 +125,20 @@ impl Project {
         services.map(|(name, _)| name.as_str())
     }
 
+    /// Returns a service with all that it depends on, directly or not.
+    pub(super) fn dependencies_of<'a>(&'a self, service: &'a str) -> BTreeSet<&'a str> {
+        let mut found = BTreeSet::new();
+        let mut pending = vec![service];
+        while let Some(name) = pending.pop() {
+            if found.insert(name)
+                && let Some(service) = self.services.get(name)
+            {
+                pending.extend(service.depends_on.keys().map(String::as_str));
+            }
+        }
+        found
+    }
+
     /// Returns the mounts of all services.
     pub(super) fn mounts(&self) -> impl Iterator<Item = &Mount> {
         self.services.values().flat_map(|service| &service.volumes)
