@@ -2,8 +2,8 @@
 //!
 //! Compose itself reads the project (`project`). `networks` derives weft's settings from that, with `subnets` that are
 //! free in the `surroundings`. They are written into weft's `folder`, and `hook` makes Compose load that.
-//! The `placement` keeps each `service` with its `storage`, unless that is `shared`. With the `waits` across hosts it
-//! gives a `plan`, which becomes the `host_files`, and whose `gaps` are printed.
+//! The `placement` keeps each `service` at its `homes` and with its `storage`, unless that is `shared`. With the `waits`
+//! across hosts it gives a `plan`, which becomes the `host_files`, and whose `gaps` are printed.
 //!
 //! Invariant: the files change only if Compose then has the networks on weft, with all their settings.
 
@@ -11,6 +11,7 @@ mod additions;
 mod files;
 mod folder;
 mod gaps;
+mod homes;
 mod hook;
 mod host_files;
 mod networks;
@@ -135,13 +136,17 @@ impl Setup {
         recorded.shared.clone_from(&shared.all);
         let discovery = additions::decide(&project, recorded.discovery.clone(), args)?;
         let mut placement = placement::decide(&project, recorded, &args.place)?;
+        let mut notes = Vec::from_iter(shared.describe());
+        notes.extend(surroundings.describe_missing_placement(&placement));
+        notes.extend(surroundings.homes.place(&project, &mut placement)?);
         placement.discovery = discovery;
         let plan = Plan::new(&project, &placement);
         plan.waits.check_required()?;
         self.write_fallback(caller, &project, &surroundings)?;
         self.put_on_bridges(caller, &project, &surroundings)?;
-        caller.print_notes(shared.describe().as_slice());
-        caller.print_notes(&surroundings.describe_placement(&placement));
+        notes.extend(surroundings.describe_unknown_hosts(&placement));
+        notes.extend(surroundings.homes.describe(&plan));
+        caller.print_notes(&notes);
         self.place(caller, plan)
     }
 

@@ -13,6 +13,7 @@ use weft_linux::Netlink;
 use weft_terminal::output::joined;
 
 use super::ADVICE_TO_RECREATE;
+use super::homes::Homes;
 use super::project::Project;
 use super::shared::folders_on_network;
 
@@ -31,6 +32,7 @@ pub(super) struct Surroundings {
     pub(super) hosts: Hosts,
     /// What those hosts have of the project's services.
     pub(super) services: Vec<ComposeService>,
+    pub(super) homes: Homes,
     /// The project's volumes and folders that this host has on network storage, in the form of `Placement::shared`.
     pub(super) shared: BTreeSet<String>,
 }
@@ -55,6 +57,10 @@ impl Surroundings {
             found.hosts.extend(mesh.down.iter().map(|peer| peer.nickname.to_lowercase()));
             found.services = router.compose_services().await?;
             found.services.retain(|service| service.project == project.name);
+            // A router of release 0.5.0 knows no homes.
+            if let Ok(copies) = router.copies().await {
+                found.homes = Homes::of(&project.name, &copies);
+            }
         }
         let Ok(docker) = Docker::open().await else {
             return Ok(found);
@@ -110,9 +116,8 @@ impl Surroundings {
         self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
     }
 
-    /// Names the hosts of a placement that are unknown, the data that it leaves behind, and another host's placement
-    /// if it has none.
-    pub(super) fn describe_placement(&self, placement: &Placement) -> Vec<String> {
+    /// Names the hosts of a placement that are unknown.
+    pub(super) fn describe_unknown_hosts(&self, placement: &Placement) -> Vec<String> {
         let mut notes = Vec::new();
         for host in placement.hosts().into_iter().filter(|host| self.has_router() && !self.hosts.contains(*host)) {
             let known = joined(&self.hosts, ", ");
@@ -120,20 +125,17 @@ impl Surroundings {
                 "no host is called {host}, so nobody runs its services until it joins; there are {known}"
             ));
         }
-        let placing = self.services.iter().find(|found| found.placement.is_some());
-        if let Some(ComposeService { host, .. }) = placing.filter(|_| placement.hosts().is_empty()) {
-            notes.push(format!(
-                "{host} runs this project with a placement that these files lack: copy its files, or `docker compose up -d` starts its services here too"
-            ));
-        }
-        for found @ ComposeService { service, host, .. } in self.services.iter().filter(|found| found.has_data) {
-            if placement.hosts_of(service).is_some_and(|hosts| !found.is_on(hosts)) {
-                notes.push(format!(
-                    "the volumes of {service} stay on {host}: if you need its data, copy that before `docker compose up -d` there removes the container"
-                ));
-            }
-        }
         notes
+    }
+
+    /// Names a host that has a placement for the project, if these files have none.
+    pub(super) fn describe_missing_placement(&self, placement: &Placement) -> Option<String> {
+        let host = &self.services.iter().find(|found| found.placement.is_some())?.host;
+        placement.hosts().is_empty().then(|| {
+            format!(
+                "{host} runs this project with a placement that these files lack: copy its files before you run `docker compose up -d` here"
+            )
+        })
     }
 
     /// Describes the subnets of a project that is set up, and what Compose will interrupt to give them to its networks.
