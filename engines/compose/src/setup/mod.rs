@@ -140,6 +140,7 @@ impl Setup {
         notes.extend(surroundings.describe_missing_placement(&placement));
         notes.extend(surroundings.homes.place(&project, &mut placement)?);
         placement.discovery = discovery;
+        surroundings.check_host_names(&placement)?;
         let plan = Plan::new(&project, &placement);
         plan.waits.check_required()?;
         self.write_fallback(caller, &project, &surroundings)?;

@@ -4,13 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_api::compose::{ComposeService, Hosts, Placement};
+use anyhow::ensure;
+use weft_api::compose::{ComposeService, Placement};
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, Client};
 use weft_attach::docker_client::Docker;
 use weft_docker::driver::{BRIDGE_IPAM, DRIVER};
 use weft_linux::Netlink;
 use weft_terminal::output::joined;
+use weft_wire::PeerName;
 
 use super::ADVICE_TO_RECREATE;
 use super::homes::Homes;
@@ -28,8 +30,8 @@ pub(super) struct Surroundings {
     pub(super) mtu: Option<u16>,
     /// The project's networks that exist on this host, by Docker's names for them.
     pub(super) existing: BTreeMap<String, Existing>,
-    /// The hosts of the network; none if no router answers.
-    pub(super) hosts: Hosts,
+    /// The ids of the network's hosts, by their names in lower case; none if no router answers.
+    pub(super) hosts: BTreeMap<String, BTreeSet<PeerName>>,
     /// What those hosts have of the project's services.
     pub(super) services: Vec<ComposeService>,
     pub(super) homes: Homes,
@@ -53,8 +55,9 @@ impl Surroundings {
             found.mtu = Some(network.mtu);
             found.networks = router.project_networks().await?;
             let mesh = router.status().await?.router;
-            found.hosts.extend(mesh.peers.iter().map(|peer| peer.nickname.to_lowercase()));
-            found.hosts.extend(mesh.down.iter().map(|peer| peer.nickname.to_lowercase()));
+            for (id, nickname, _) in mesh.hosts() {
+                found.hosts.entry(nickname.to_lowercase()).or_default().insert(id);
+            }
             found.services = router.compose_services().await?;
             found.services.retain(|service| service.project == project.name);
             // A router of release 0.5.0 knows no homes.
@@ -116,11 +119,23 @@ impl Surroundings {
         self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
     }
 
+    /// Fails if several hosts have a name of the placement.
+    pub(super) fn check_host_names(&self, placement: &Placement) -> anyhow::Result<()> {
+        for (name, ids) in placement.hosts().into_iter().filter_map(|name| self.hosts.get_key_value(name)) {
+            ensure!(
+                ids.len() == 1,
+                "the hosts {} are each called {name}, so each would run its services: give all but one another `nickname` in /etc/weft/weft.toml and run `weft restart` there, or remove one that is gone with `weft host remove ID`",
+                joined(ids, " and ")
+            );
+        }
+        Ok(())
+    }
+
     /// Names the hosts of a placement that are unknown.
     pub(super) fn describe_unknown_hosts(&self, placement: &Placement) -> Vec<String> {
         let mut notes = Vec::new();
-        for host in placement.hosts().into_iter().filter(|host| self.has_router() && !self.hosts.contains(*host)) {
-            let known = joined(&self.hosts, ", ");
+        for host in placement.hosts().into_iter().filter(|host| self.has_router() && !self.hosts.contains_key(*host)) {
+            let known = joined(self.hosts.keys(), ", ");
             notes.push(format!(
                 "no host is called {host}, so nobody runs its services until it joins; there are {known}"
             ));
@@ -178,4 +193,22 @@ impl Surroundings {
 
 fn listed(subnets: &[Cidr]) -> String {
     Vec::from_iter(subnets.iter().map(Cidr::to_string)).join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_name_that_two_hosts_have_cannot_be_in_a_placement() {
+        let [first, second, third] = [1, 2, 3].map(|last| format!("02:00:00:00:00:0{last}").parse().unwrap());
+        let hosts = [("debian".to_owned(), [first, second].into()), ("a".to_owned(), [third].into())];
+        let surroundings = Surroundings { hosts: hosts.into(), ..Surroundings::default() };
+        for (host, is_accepted) in [("a", true), ("unknown", true), ("debian", false)] {
+            let placement = serde_json::from_value(json!({ "given": { "db": [host] } })).unwrap();
+            assert_eq!(surroundings.check_host_names(&placement).is_ok(), is_accepted, "{host}");
+        }
+    }
 }
