@@ -23,16 +23,32 @@ pub(super) fn describe(plan: &Plan<'_>) -> Vec<String> {
     notes.extend(jobs_apart_from_data(plan));
     if plan.placement.hosts().is_empty() {
         notes.extend(advice_to_place(plan));
-        return notes;
-    }
-    for name in plan.project.services.keys().filter(|name| plan.storage.has_data(name)) {
-        if plan.placement.hosts_of(name).is_none() {
-            notes.push(format!(
-                "{name} is not placed, so each host runs it with data of its own: add `--place {name}=HOST`"
-            ));
-        }
+    } else {
+        notes.extend(unplaced_services(plan));
     }
     notes
+}
+
+fn unplaced_services(plan: &Plan<'_>) -> Option<String> {
+    let unplaced = Vec::from_iter(plan.project.services.keys().filter(|name| plan.placement.hosts_of(name).is_none()));
+    let example = unplaced.iter().find(|name| plan.storage.has_data(name)).or(unplaced.first())?;
+    Some(format!(
+        "without a placement, each host runs {}{}: to choose the hosts, add `--place {example}=HOSTS`",
+        joined(&unplaced, " and "),
+        clause_on_clients(plan)
+    ))
+}
+
+/// Returns a clause about the unplaced services with data, which is empty if there are none.
+fn clause_on_clients(plan: &Plan<'_>) -> String {
+    let services = plan.project.services.keys();
+    let with_data = services.filter(|name| plan.placement.hosts_of(name).is_none() && plan.storage.has_data(name));
+    let with_data = joined(with_data, " and of ");
+    if with_data.is_empty() {
+        String::new()
+    } else {
+        format!(", and only the first host of {with_data} gets its clients")
+    }
 }
 
 fn jobs_apart_from_data(plan: &Plan<'_>) -> Vec<String> {
@@ -61,7 +77,8 @@ fn advice_to_place(plan: &Plan<'_>) -> Vec<String> {
     }
     let example = services.keys().find(|name| plan.storage.has_data(name)).map_or("SERVICE", String::as_str);
     notes.push(format!(
-        "no service is placed, so a plain `docker compose up -d` starts all of them on each host: say where each belongs, as in `weft setup compose --place {example}=HOST`"
+        "no service is placed, so a plain `docker compose up -d` starts all of them on each host{}: say where each belongs, as in `weft setup compose --place {example}=HOST`",
+        clause_on_clients(plan)
     ));
     notes
 }
@@ -84,6 +101,19 @@ mod tests {
         let (project, placement) = shop(json!({}));
         let notes = describe(&Plan::new(&project, &placement)).join("\n");
         assert!(notes.contains("web does not wait for db") && notes.contains("--place db=HOST"), "{notes}");
+    }
+
+    #[test]
+    fn unplaced_services_are_said_to_run_on_each_host() {
+        let (project, placement) = shop(json!({ "web": ["a"] }));
+        let plan = Plan::new(&project, &placement);
+        assert_eq!(
+            describe(&plan),
+            [
+                "without a placement, each host runs db and proxy, and only the first host of db gets its clients: to choose the hosts, add `--place db=HOSTS`"
+            ]
+        );
+        assert!(plan.table().text(false).starts_with("db     each host"));
     }
 
     #[test]

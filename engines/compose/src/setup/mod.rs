@@ -47,7 +47,7 @@ const ADVICE_TO_RECREATE: &str = "add --force-recreate, and --profile for each p
 /// Arguments of `setup compose`.
 #[derive(Debug, Clone, Args)]
 pub struct SetupComposeArgs {
-    /// Run a service only on these hosts, as in web=node01,node02; without hosts, on any again
+    /// Run a service only on these hosts, as in web=node01,node02; without hosts, on each again
     #[arg(long, value_name = "SERVICE=HOSTS", value_parser = Place::parse, conflicts_with = "undo")]
     pub place: Vec<Place>,
     /// Give a service a read-only socket with the containers of all hosts, in place of Docker's

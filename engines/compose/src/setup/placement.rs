@@ -77,6 +77,10 @@ pub(super) fn decide(project: &Project, recorded: Placement, changes: &[Place]) 
     for group in groups(project, &Storage::new(project, &placement.shared)) {
         group.keep_together(&mut placement)?;
     }
+    if !placement.hosts().is_empty() {
+        let unplaced = project.services.keys().filter(|name| placement.hosts_of(name).is_none());
+        placement.unplaced = Some(unplaced.cloned().collect());
+    }
     Ok(placement)
 }
 
@@ -185,6 +189,15 @@ mod tests {
             let error = decided(Placement::default(), &[place]).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn the_record_lists_the_unplaced_services_if_any_service_is_placed() {
+        assert_eq!(json!(decided(Placement::default(), &[]).unwrap().unplaced), json!(["web"]));
+        assert_eq!(json!(decided(Placement::default(), &["web=a"]).unwrap().unplaced), json!([]));
+        let mut project = project();
+        project.services.remove("db");
+        assert_eq!(decide(&project, Placement::default(), &[]).unwrap().unplaced, None);
     }
 
     #[test]

@@ -118,7 +118,8 @@ impl<'a> Plan<'a> {
         let mut names = Vec::from_iter(self.project.services.keys());
         names.sort_by_cached_key(|name| self.project.dependencies_of(name).len());
         let rows = names.into_iter().map(|name| {
-            let hosts = self.placement.hosts_of(name).map_or_else(|| "(any)".to_owned(), |hosts| joined(hosts, ","));
+            let hosts =
+                self.placement.hosts_of(name).map_or_else(|| "each host".to_owned(), |hosts| joined(hosts, ","));
             let needs = self.waits.kept.iter().filter(|need| self.has_providers && need.service == name);
             let waits = BTreeSet::from_iter(needs.map(|need| format!("{} {}", need.wait.service, need.wait.condition)));
             vec![name.clone(), hosts, or_dash(Some(joined(waits, ", ")))]
