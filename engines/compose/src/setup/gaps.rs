@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_terminal::output::joined;
 
 use super::additions;
-use super::placement::groups;
+use super::placement::{all_hosts, groups, runs_on};
 use super::plan::Plan;
 use super::storage::Tie;
 use super::waits::condition_of;
@@ -15,6 +15,7 @@ use crate::provider::Condition;
 pub(super) fn describe(plan: &Plan<'_>) -> Vec<String> {
     let mut notes = additions::gaps(plan.project, &plan.placement.discovery);
     notes.extend(plan.waits.describe_dropped());
+    notes.extend(lost_restarts(plan));
     for group in groups(plan.project, &plan.storage) {
         if group.services.iter().all(|name| plan.placement.hosts_of(name).is_none()) {
             notes.push(format!("{}: run them on one host", group.describe()));
@@ -25,6 +26,24 @@ pub(super) fn describe(plan: &Plan<'_>) -> Vec<String> {
         notes.extend(advice_to_place(plan));
     } else {
         notes.extend(unplaced_services(plan));
+    }
+    notes
+}
+
+fn lost_restarts(plan: &Plan<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (name, service) in &plan.project.services {
+        let restarting = service.depends_on.iter().filter(|(_, dependency)| dependency.restart);
+        let remote = restarting.map(|(other, _)| other).filter(|other| {
+            all_hosts(plan.placement)
+                .any(|host| runs_on(plan.placement, name, host) && !runs_on(plan.placement, other, host))
+        });
+        let remote = joined(remote, " or ");
+        if !remote.is_empty() {
+            notes.push(format!(
+                "`restart: true` does not cross hosts, so {name} will not restart with {remote}: run `docker compose restart {name}` yourself"
+            ));
+        }
     }
     notes
 }
@@ -114,6 +133,17 @@ mod tests {
             ]
         );
         assert!(plan.table().text(false).starts_with("db     each host"));
+    }
+
+    #[test]
+    fn a_restart_that_would_cross_hosts_is_named() {
+        let (mut project, placement) = shop(json!({ "db": ["a"], "web": ["a", "b"], "proxy": ["b"] }));
+        for dependency in project.services.values_mut().flat_map(|service| service.depends_on.values_mut()) {
+            dependency.restart = true;
+        }
+        let notes = describe(&Plan::new(&project, &placement));
+        assert_eq!(notes.len(), 1);
+        assert!(notes[0].contains("web will not restart with db"), "{notes:?}");
     }
 
     #[test]

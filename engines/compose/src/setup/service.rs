@@ -63,6 +63,7 @@ impl Mount {
 pub(super) struct Dependency {
     pub(super) condition: String,
     pub(super) required: Option<bool>,
+    pub(super) restart: bool,
 }
 
 impl Service {
