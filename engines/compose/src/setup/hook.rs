@@ -33,6 +33,7 @@ const ASSIGNMENT: &str =
 #[derive(Debug)]
 pub(super) struct Hook {
     pub(super) file: &'static str,
+    pub(super) first_file: PathBuf,
     /// The folder of the project's first file, in which Compose looks for included files.
     pub(super) project_directory: PathBuf,
 }
@@ -43,13 +44,14 @@ impl Hook {
         let variables = decoded(&files::read(VARIABLES)?.unwrap_or_default());
         if let Some(list) = variables.lines().find_map(listed_files) {
             let first = Path::new(list.split([':', ';', ',']).next().unwrap_or_default());
-            return Ok(Self { file: VARIABLES, project_directory: first.parent().unwrap_or(first).to_owned() });
+            let project_directory = first.parent().unwrap_or(first).to_owned();
+            return Ok(Self { file: VARIABLES, first_file: first.to_owned(), project_directory });
         }
-        let (_, of_main_file) = MAIN_FILES.into_iter().find(|(main, _)| Path::new(main).exists()).context(
+        let (main, of_main_file) = MAIN_FILES.into_iter().find(|(main, _)| Path::new(main).exists()).context(
             "there is no compose.yaml here: run this in the project's folder, or name its files in .env as COMPOSE_FILE",
         )?;
         let file = existing_overrides().next().unwrap_or(of_main_file);
-        Ok(Self { file, project_directory: PathBuf::new() })
+        Ok(Self { file, first_file: main.into(), project_directory: PathBuf::new() })
     }
 
     /// Returns the project's folder as it stands in the paths that Compose prints.

@@ -129,6 +129,13 @@ impl Setup {
             "the project {} is on weft's network driver, for which this command writes no files any more: add --move to move it to Docker's bridges, which restarts its containers at the next `docker compose up -d`",
             project.name
         );
+        // A project that moves from the driver has no record either, but is known to be the one that runs.
+        if !args.moves
+            && !self.folder.record(&project.name).exists()
+            && let Some(text) = files::read(&self.hook.first_file)?
+        {
+            surroundings.check_same_application(&project.name, &text)?;
+        }
 
         let mut recorded = host_files::read(&self.folder)?;
         let found = surroundings.shared.clone();

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
+use siphasher::sip::SipHasher13;
 use weft_api::compose::{ComposeService, Placement};
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, Client};
@@ -32,6 +33,8 @@ pub(super) struct Surroundings {
     pub(super) existing: BTreeMap<String, Existing>,
     /// The ids of the network's hosts, by their names in lower case; none if no router answers.
     pub(super) hosts: BTreeMap<String, BTreeSet<PeerName>>,
+    /// The name of this host; empty if no router answers.
+    pub(super) nickname: String,
     /// What those hosts have of the project's services.
     pub(super) services: Vec<ComposeService>,
     pub(super) homes: Homes,
@@ -58,6 +61,7 @@ impl Surroundings {
             for (id, nickname, _) in mesh.hosts() {
                 found.hosts.entry(nickname.to_lowercase()).or_default().insert(id);
             }
+            found.nickname = mesh.nickname;
             found.services = router.compose_services().await?;
             found.services.retain(|service| service.project == project.name);
             // A router of release 0.5.0 knows no homes.
@@ -117,6 +121,20 @@ impl Surroundings {
     pub(super) fn collides(&self, name: &str, subnet: Cidr) -> bool {
         let is_own = self.existing.get(name).is_some_and(|existing| existing.subnets.contains(&subnet));
         self.has_router() && !is_own && self.routes.iter().any(|route| route.overlaps(subnet))
+    }
+
+    /// Fails if another host runs a project of this name whose first file has another text.
+    pub(super) fn check_same_application(&self, project: &str, first_file: &[u8]) -> anyhow::Result<()> {
+        let ours = checksum(first_file);
+        let mut elsewhere = self.services.iter().filter(|found| found.host != self.nickname && !found.scoped);
+        if let Some(ComposeService { host, .. }) =
+            elsewhere.find(|found| found.file.as_ref().is_some_and(|file| *file != ours))
+        {
+            bail!(
+                "{host} runs a project called {project} from another Compose file, and the two would share their networks: for a different application, put another `name:` into the Compose file; for the same one, first copy the project's files and the folder .weft from {host}"
+            );
+        }
+        Ok(())
     }
 
     /// Fails if several hosts have a name of the placement.
@@ -191,6 +209,12 @@ impl Surroundings {
     }
 }
 
+/// Returns the checksum of a file as `ComposeService::file` has it.
+fn checksum(text: &[u8]) -> String {
+    let text = Vec::from_iter(text.iter().copied().filter(|byte| *byte != b'\r'));
+    format!("{:016x}", SipHasher13::new().hash(&text))
+}
+
 fn listed(subnets: &[Cidr]) -> String {
     Vec::from_iter(subnets.iter().map(Cidr::to_string)).join(" and ")
 }
@@ -200,6 +224,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_project_that_another_host_runs_from_another_file_is_refused() {
+        for (host, file, scoped, is_accepted) in [
+            ("b", Some(checksum(b"wiki\n")), false, false),
+            ("b", Some(checksum(b"shop\r\n")), false, true),
+            ("b", Some(checksum(b"wiki\n")), true, true),
+            ("b", None, false, true),
+            ("a", Some(checksum(b"wiki\n")), false, true),
+        ] {
+            let services = serde_json::from_value(json!([{ "host": host, "file": file, "scoped": scoped }])).unwrap();
+            let surroundings = Surroundings { nickname: "a".to_owned(), services, ..Surroundings::default() };
+            assert_eq!(surroundings.check_same_application("docker", b"shop\n").is_ok(), is_accepted);
+        }
+    }
 
     #[test]
     fn a_name_that_two_hosts_have_cannot_be_in_a_placement() {
