@@ -25,7 +25,7 @@ const OVERRIDES: [&str; 4] =
     ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 const DOCUMENT_START: &str = "--- # Added by `weft setup compose`.\n";
 /// The file of a project that lists its files, and so has no override file.
-const VARIABLES: &str = ".env";
+pub(super) const VARIABLES: &str = ".env";
 const ASSIGNMENT: &str =
     "# Added by `weft setup compose`.\nCOMPOSE_FILE=${COMPOSE_FILE}${COMPOSE_PATH_SEPARATOR:-:}compose.weft.yaml\n";
 

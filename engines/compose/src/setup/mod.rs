@@ -11,6 +11,7 @@ mod additions;
 mod files;
 mod folder;
 mod gaps;
+mod git;
 mod homes;
 mod hook;
 mod host_files;
@@ -24,6 +25,8 @@ mod storage;
 mod subnets;
 mod surroundings;
 mod waits;
+
+use std::path::Path;
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
@@ -183,6 +186,8 @@ impl Setup {
         let start = if is_placed { "run `docker compose up -d` there" } else { "start only its own services there" };
         let files = format!("{}, {FILE} and the folder {}", self.hook.file, self.folder.path().display());
         caller.output.note(&format!("give {files} to each host, and {start}"));
+        let written = [Path::new(self.hook.file), Path::new(FILE), self.folder.path()];
+        caller.print_notes(git::describe_ignored(Path::new("."), &written).as_slice());
         let result = json!({ "changed": self.edit.has_changes(), "placement": plan.placement });
         caller.show(&result, |_| if is_placed { plan.table().text(true) } else { String::new() })
     }
