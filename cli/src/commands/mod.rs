@@ -28,6 +28,7 @@ mod password;
 mod ping;
 pub(crate) mod plugin;
 mod policy;
+mod project;
 pub(crate) mod proxy;
 mod ps;
 mod report;
@@ -87,6 +88,8 @@ pub enum ClientCommand {
     Stop(stop::StopArgs),
     Reset(reset::ResetArgs),
     Ps(ps::PsArgs),
+    #[command(subcommand)]
+    Project(project::ProjectCommand),
     Attach(attach::AttachArgs),
     Detach(attach::DetachArgs),
     Env(env::EnvArgs),
@@ -168,6 +171,7 @@ impl ClientCommand {
             Self::Uninstall(args) => uninstall::run(caller, &args).await,
             Self::Migrate(args) => migrate::run(caller, args).await,
             Self::Version(args) => version::run(caller, &args).await,
+            Self::Project(command) => project::run(caller, &command).await,
             Self::Compose(args) => provider::run(caller, &args).await,
             Self::Weave(command) => weave::run(caller, command).await,
         }

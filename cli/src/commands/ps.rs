@@ -84,7 +84,15 @@ pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> CommandResult {
 
 fn project_table(services: &[ComposeService]) -> Table {
     let rows = services.iter().map(|found| {
-        let state = if found.down { "host down".to_owned() } else { states(&found.containers) };
+        let state = if found.down {
+            "host down".to_owned()
+        } else if found.is_pruned_job() {
+            format!("{}, removed", State::Exited(0))
+        } else if found.is_closed {
+            format!("{}, not at home", states(&found.containers))
+        } else {
+            states(&found.containers)
+        };
         vec![found.project.clone(), found.service.clone(), found.host.clone(), state]
     });
     Table::new(&["PROJECT", "SERVICE", "HOST", "STATE"], rows)

@@ -10,7 +10,10 @@ const HEADINGS: [(&str, &[&str]); 4] = [
     ("Containers", &["ps", "setup", "attach", "detach", "env"]),
     (
         "Manage",
-        &["host", "network", "dns", "service", "policy", "gateway", "apply", "export", "admin", "settings", "reset"],
+        &[
+            "project", "host", "network", "dns", "service", "policy", "gateway", "apply", "export", "admin",
+            "settings", "reset",
+        ],
     ),
     ("Diagnose", &["check", "events", "trace", "debug"]),
 ];

@@ -94,8 +94,13 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> CommandResult 
         (trace.run(to).await, trace.steps)
     } else {
         let this_host = &names.report.router.nickname;
-        let project =
-            ProjectFaults::between(&caller.client.compose_services().await?, this_host, &args.first, &to.target);
+        let project = ProjectFaults::between(
+            &caller.client.compose_services().await?,
+            &caller.client.copies().await?,
+            this_host,
+            &args.first,
+            &to.target,
+        );
         let sender = Sender::find(&names, &args.first).await;
         let mut trace = Trace {
             client: &caller.client,

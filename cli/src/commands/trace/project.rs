@@ -1,6 +1,7 @@
 //! The faults of a Compose project that explain a trace, in the words of `weft check`.
 
 use weft_api::compose::ComposeService;
+use weft_api::home::DataCopy;
 use weft_peer::{ProjectFault, project_faults};
 
 /// The faults of the two services that a trace is about.
@@ -14,19 +15,23 @@ pub(super) struct ProjectFaults {
 
 impl ProjectFaults {
     /// Judges the container or service `from` of this `host`, and the one called `to` that comes from the same file.
-    pub(super) fn between(all: &[ComposeService], host: &str, from: &str, to: &str) -> Self {
+    pub(super) fn between(all: &[ComposeService], copies: &[DataCopy], host: &str, from: &str, to: &str) -> Self {
         let sender = all.iter().find(|service| service.host == host && is_called(service, from));
         let mut targets = Vec::from_iter(all.iter().filter(|service| is_called(service, to)));
         targets.retain(|target| {
             sender.is_some_and(|sender| target.project == sender.project || target.file == sender.file)
         });
-        let of_sender = project_faults(sender, all);
-        let apart = project_faults(targets.iter().copied(), all).intersection(&of_sender).next().cloned();
+        let of_sender = project_faults(sender, all, copies);
+        let apart = project_faults(targets.iter().copied(), all, copies).intersection(&of_sender).next().cloned();
 
         targets.retain(|target| sender.is_some_and(|sender| target.project == sender.project));
-        let mut of_target = project_faults(targets, all).into_iter();
-        let ambiguous =
-            of_target.find(|fault| matches!(fault, ProjectFault::WrongHost { .. } | ProjectFault::SplitData { .. }));
+        let mut of_target = project_faults(targets, all, copies).into_iter();
+        let ambiguous = of_target.find(|fault| {
+            matches!(
+                fault,
+                ProjectFault::NotAtHome { .. } | ProjectFault::WrongHost { .. } | ProjectFault::SplitData { .. }
+            )
+        });
         Self { apart, ambiguous }
     }
 }

@@ -243,3 +243,8 @@ impl Setup {
         Ok(())
     }
 }
+
+/// Reads the placement of the project in the working directory.
+pub(crate) fn placement_here() -> anyhow::Result<weft_api::compose::Placement> {
+    host_files::read(&Folder::of(&Hook::find()?.project_directory))
+}
