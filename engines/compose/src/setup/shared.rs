@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::ensure;
+use weft_api::compose::PLACEMENT_FILE;
 use weft_attach::docker_client::storage::is_shared_folder;
 use weft_terminal::output::joined;
 
@@ -45,6 +46,10 @@ impl Shared {
         recognised.retain(|name| !contains(project, &all, name));
         for text in withdrawn {
             let name = name_of_option(project, text);
+            ensure!(
+                recorded.contains(&name) || is_mounted(project, &name),
+                "no service mounts {text}: give `--no-shared` an item of `shared` in {PLACEMENT_FILE}"
+            );
             all.remove(&name);
             recognised.remove(&name);
             ensure!(
@@ -144,6 +149,7 @@ mod tests {
     fn storage_that_is_withdrawn_or_unused_leaves_the_record() {
         assert!(decided(&["media", "gone"], &["media"], &[], &["media"]).unwrap().all.is_empty());
         assert!(decided(&[], &["media"], &[], &["media"]).unwrap().all.is_empty());
+        assert!(decided(&["media"], &[], &[], &["medai"]).is_err());
         assert!(decided(&["./files"], &[], &[], &["./files/up"]).is_err());
     }
 
