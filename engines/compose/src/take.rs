@@ -75,7 +75,7 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
             joined(&empty, " and ")
         )),
         Data::Older => caller.output.note(&format!(
-            "{service} gets older data: {storage} here has had no clients since another host became the home, unless you have replaced its files"
+            "{service} gets older data: {storage} here lacks what clients have written elsewhere, unless you have replaced its files"
         )),
     }
     let after = copies(caller, &project, service).await?;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::Context;
+use weft_api::compose::OVERRIDE_FILES;
 use weft_api::values::{decoded, unquoted, without_remark};
 
 use super::files::{self, Edit};
@@ -20,9 +21,6 @@ const MAIN_FILES: [(&str, &str); 4] = [
     ("docker-compose.yml", "docker-compose.override.yml"),
     ("docker-compose.yaml", "docker-compose.override.yaml"),
 ];
-/// The names of the override file. Compose loads only the first that exists, whatever the main file is called.
-const OVERRIDES: [&str; 4] =
-    ["compose.override.yml", "compose.override.yaml", "docker-compose.override.yml", "docker-compose.override.yaml"];
 const DOCUMENT_START: &str = "--- # Added by `weft setup compose`.\n";
 /// The file of a project that lists its files, and so has no override file.
 pub(super) const VARIABLES: &str = ".env";
@@ -82,7 +80,7 @@ impl Hook {
 
 /// Removes the lines from all files that may have them, and a file that has no others.
 pub(super) fn remove_all(edit: &mut Edit) -> anyhow::Result<()> {
-    for file in OVERRIDES.into_iter().chain([VARIABLES]) {
+    for file in OVERRIDE_FILES.into_iter().chain([VARIABLES]) {
         match files::read(file)?.and_then(|text| without_any(file, &text)) {
             Some(rest) if rest.is_empty() => edit.remove(Path::new(file))?,
             Some(rest) => edit.write(Path::new(file), &rest)?,
@@ -93,7 +91,7 @@ pub(super) fn remove_all(edit: &mut Edit) -> anyhow::Result<()> {
 }
 
 fn existing_overrides() -> impl Iterator<Item = &'static str> {
-    OVERRIDES.into_iter().filter(|file| Path::new(file).exists())
+    OVERRIDE_FILES.into_iter().filter(|file| Path::new(file).exists())
 }
 
 /// Returns the value that a line of `.env` gives to `COMPOSE_FILE`.
@@ -148,7 +146,7 @@ fn encoded_like(text: &[u8], lines: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    const OVERRIDE: &str = OVERRIDES[0];
+    const OVERRIDE: &str = OVERRIDE_FILES[0];
 
     #[test]
     fn removing_the_lines_restores_every_byte() {
@@ -172,6 +170,7 @@ mod tests {
             (Form::Folder, include_str!("../../../../tests/released/0.5.0/compose/folder/compose.override.yaml")),
             (Form::SingleFile, include_str!("../../../../tests/released/0.5.0/compose/single/compose.override.yaml")),
         ] {
+            assert!(recorded.contains(weft_api::compose::HOOK_COMMENT));
             assert_eq!(without_any(OVERRIDE, recorded.as_bytes()).unwrap(), b"");
             assert_eq!(with(b"", &lines_for(OVERRIDE, form)), recorded.as_bytes());
         }

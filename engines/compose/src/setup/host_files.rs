@@ -23,10 +23,11 @@ use weft_docker::compose_folder::{ComposeFolder, HOST_VARIABLE, variable_of};
 
 use super::additions;
 use super::files::{self, Edit};
-use super::folder::{Folder, NONE, SERVICES, SERVICES_SELECTOR};
+use super::folder::{Folder, SERVICES};
 use super::placement::{OTHER_HOSTS, all_hosts, runs_on};
 use super::plan::Plan;
 use super::project::Project;
+use crate::config::{NONE, SERVICES_SELECTOR};
 
 /// Reads the recorded placement, which is empty if there is none.
 pub(super) fn read(folder: &Folder) -> anyhow::Result<Placement> {

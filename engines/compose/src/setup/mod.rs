@@ -31,6 +31,7 @@ use std::path::Path;
 use anyhow::{anyhow, ensure};
 use clap::Args;
 use serde_json::json;
+use weft_api::compose::Placement;
 use weft_terminal::caller::{Caller, CommandResult};
 
 use self::files::Edit;
@@ -92,6 +93,11 @@ pub async fn run(caller: &mut Caller, args: &SetupComposeArgs) -> CommandResult 
         return Err(anyhow!("nothing was changed: {error:#}"));
     }
     Ok(())
+}
+
+/// Reads the placement of the project in the working directory.
+pub(crate) fn placement_here() -> anyhow::Result<Placement> {
+    host_files::read(&Folder::of(&Hook::find()?.project_directory))
 }
 
 impl Setup {
@@ -242,9 +248,4 @@ impl Setup {
         }
         Ok(())
     }
-}
-
-/// Reads the placement of the project in the working directory.
-pub(crate) fn placement_here() -> anyhow::Result<weft_api::compose::Placement> {
-    host_files::read(&Folder::of(&Hook::find()?.project_directory))
 }

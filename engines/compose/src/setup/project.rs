@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::bail;
 use serde::Deserialize;
 use serde_json::Value;
 use weft_api::Cidr;
@@ -13,8 +12,9 @@ use weft_attach::docker_client::storage::mounts_network_file_system;
 use weft_docker::driver::{BRIDGE_IPAM, DRIVER, FIXED_OPTION, MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 use weft_rules::nft::Ip;
 
-use super::folder::{NONE, SELECTOR, SERVICES_SELECTOR};
+use super::folder::SELECTOR;
 use super::service::{Mount, Service};
+use crate::config::{self, NONE, SERVICES_SELECTOR};
 
 /// The option that leaves a bridge without an address, so that another machine on it can be the gateway.
 const NO_GATEWAY_OPTION: &str = "com.docker.network.bridge.inhibit_ipv4";
@@ -96,17 +96,14 @@ impl Project {
     }
 
     fn read_with(variables: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let mut output = compose_config(&["--profile", "*"], variables)?;
+        let mut output = config::run(&["--profile", "*"], &[], variables)?;
         let mut profile_error = None;
         if !output.status.success() {
             // A service that nobody starts may lack its `env_file`.
-            profile_error = Some(complaint(&output));
-            output = compose_config(&["--all-resources"], variables)?;
+            profile_error = Some(config::complaint(&output));
+            output = config::run(&["--all-resources"], &[], variables)?;
         }
-        ensure!(output.status.success(), "`docker compose config` fails, or is of version 1: {}", complaint(&output));
-        let project = serde_json::from_slice(&output.stdout)
-            .context("`docker compose config` prints no project, so see whether Compose is installed")?;
-        Ok(Self { profile_error, ..project })
+        Ok(Self { profile_error, ..config::parse(&output)? })
     }
 
     /// Returns the networks that weft takes across hosts, by their names in the project's files.
@@ -241,19 +238,6 @@ impl Network {
         }
         (!self.can_move()).then(|| format!("the network {name} keeps its settings, with the driver {}", self.driver))
     }
-}
-
-/// Runs `docker compose config` with these options and variables.
-fn compose_config(options: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Output> {
-    let has_plugin = Command::new("docker").args(["compose", "version"]).output().is_ok_and(|run| run.status.success());
-    let mut command = Command::new(if has_plugin { "docker" } else { "docker-compose" });
-    command.args(has_plugin.then_some("compose")).args(options).args(["config", "--format", "json"]);
-    command.envs(variables.iter().copied()).stdin(Stdio::null());
-    command.output().context("cannot run `docker compose`: install Compose")
-}
-
-fn complaint(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).trim().to_owned()
 }
 
 #[cfg(test)]

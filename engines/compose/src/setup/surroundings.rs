@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{bail, ensure};
-use siphasher::sip::SipHasher13;
-use weft_api::compose::{ComposeService, Placement};
+use weft_api::compose::{ComposeService, Placement, checksum};
 use weft_api::project::ProjectNetwork;
 use weft_api::{Cidr, Client};
 use weft_attach::docker_client::Docker;
@@ -207,12 +206,6 @@ impl Surroundings {
         }
         notes
     }
-}
-
-/// Returns the checksum of a file as `ComposeService::file` has it.
-fn checksum(text: &[u8]) -> String {
-    let text = Vec::from_iter(text.iter().copied().filter(|byte| *byte != b'\r'));
-    format!("{:016x}", SipHasher13::new().hash(&text))
 }
 
 fn listed(subnets: &[Cidr]) -> String {
