@@ -14,11 +14,12 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 use weft_api::Client;
 use weft_api::compose::State;
-use weft_api::home::{CopiesReport, DataCopy, LocalCopy, Storage};
+use weft_api::home::{CopiesReport, DataCopy, LocalCopy, Role, Storage};
 use weft_attach::docker_client::compose::Replica;
 use weft_attach::docker_client::model::{Network, Volume};
 use weft_attach::docker_client::storage::is_shared_folder;
 use weft_attach::docker_client::{Docker, DockerError, ListedContainer};
+use weft_wire::MacAddr;
 
 use super::checkout::{Checkout, HostFiles};
 use super::projects::FILES_INTERVAL;
@@ -47,22 +48,27 @@ struct Facts {
 }
 
 /// Reports each change of the containers, of their storage or of their projects' files. `creations` signals that a
-/// container or a network has been created, or a volume removed. Never returns.
+/// container or a network has been created, or a volume removed. `on_closed` gets the copies that the router has closed.
+/// Never returns.
 pub(super) async fn report_forever(
     router: &Client,
     docker: &Docker,
     mut listings: watch::Receiver<Option<Listing>>,
     creations: &Notify,
+    on_closed: impl Fn(Vec<DataCopy>),
 ) -> anyhow::Error {
     let host = HostFiles::of(docker);
     let mut facts = Facts::default();
     loop {
         let listing = listings.borrow_and_update().clone();
         let mut pause = FILES_INTERVAL;
-        if let Err(error) = report(router, docker, &host, &mut facts, listing).await {
-            debug!(%error, "the copies of services with data cannot be reported");
-            facts = Facts::default();
-            pause = RETRY_DELAY;
+        match report(router, docker, &host, &mut facts, listing).await {
+            Ok(closed) => on_closed(closed),
+            Err(error) => {
+                debug!(%error, "the copies of services with data cannot be reported");
+                facts = Facts::default();
+                pause = RETRY_DELAY;
+            }
         }
         tokio::select! {
             () = creations.notified() => facts = Facts::default(),
@@ -72,13 +78,14 @@ pub(super) async fn report_forever(
     }
 }
 
+/// Sends one report, and returns the local copies that are closed.
 async fn report(
     router: &Client,
     docker: &Docker,
     host: &HostFiles,
     facts: &mut Facts,
     listing: Option<Listing>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Vec<DataCopy>> {
     facts.refresh(docker, listing).await?;
     let recorded = router.copies().await?;
     let unused = Vec::from_iter(
@@ -94,12 +101,20 @@ async fn report(
             report.removed.insert(storage.clone());
         }
     }
-    let describing = (facts.clone(), host.clone());
-    report.copies = spawn_blocking(move || describing.0.copies(&recorded, &describing.1)).await?;
+    let known = facts.clone();
+    let files = host.clone();
+    report.copies = spawn_blocking(move || known.copies(&recorded, &files)).await?;
     if !report.copies.is_empty() {
         report.macs = facts.containers.iter().flat_map(macs_of).collect();
     }
-    Ok(router.report_copies(&report).await?)
+    router.report_copies(&report).await?;
+    let mut closed = if report.copies.is_empty() { Vec::new() } else { router.copies().await? };
+    closed.retain(|copy| {
+        copy.is_local
+            && copy.role != Role::Home
+            && report.copies.iter().any(|own| own.is_of(&copy.project, &copy.service))
+    });
+    Ok(closed)
 }
 
 impl Facts {
@@ -155,11 +170,11 @@ impl Facts {
             for service in services {
                 let own = Vec::from_iter(members.iter().copied().filter(|(_, replica)| replica.service == *service));
                 let known = Vec::from_iter(recorded.iter().filter(|copy| copy.is_of(project, service)));
-                // A project that ran before weft's files arrived may be a separate one, until Compose starts it again.
-                let has_joined = checkout
-                    .set_up_at
-                    .is_some_and(|time| known.is_empty() || own.iter().any(|(_, replica)| replica.created >= time));
-                if is_on_weft || has_joined || checkout.set_up_at.is_some() && known.iter().any(|copy| copy.is_local) {
+                // A project that ran before weft's files arrived may be a separate one. So it competes with another
+                // host's copy only once Compose has created it again.
+                let has_rival = !known.is_empty() && !known.iter().any(|copy| copy.is_local);
+                let is_newer_than = |time| own.iter().any(|(_, replica)| replica.created >= time);
+                if is_on_weft || checkout.set_up_at.is_some_and(|time| !has_rival || is_newer_than(time)) {
                     copies.extend(self.copy(&own, &checkout, host));
                 }
             }
@@ -224,6 +239,6 @@ fn may_hold_data(path: &Path) -> bool {
     is_database || path.is_dir() || !path.exists()
 }
 
-fn macs_of(container: &ListedContainer) -> impl Iterator<Item = weft_wire::MacAddr> {
+fn macs_of(container: &ListedContainer) -> impl Iterator<Item = MacAddr> {
     container.endpoints.iter().filter(|_| container.running).filter_map(|endpoint| endpoint.mac)
 }

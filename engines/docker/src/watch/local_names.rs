@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
+use weft_api::home::DataCopy;
 use weft_api::project::project_of;
 use weft_attach::docker_client::{DockerContainer, ListedContainer, Resolution};
 use weft_dns::docker::Endpoint;
@@ -87,15 +88,19 @@ impl LocalClient {
 }
 
 impl LocalNames {
-    pub(super) fn new(inventory: &Inventory) -> Self {
+    /// Collects the names. The addresses of `closed` copies are meant for no client.
+    pub(super) fn new(inventory: &Inventory, closed: &[DataCopy]) -> Self {
         let mut local = Self::default();
         for (container, details) in inventory.all().filter(|(container, _)| container.has_resolver) {
             let project = project_of(&details.names.labels);
             let mut networks = container.endpoints.iter().filter_map(|endpoint| inventory.network_of(endpoint));
             if container.running {
                 add_names(&mut local.names, container, details);
-                let addresses = container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
-                local.projects.extend(addresses.map(|address| (*address, project.clone())));
+                let replica = container.replica.as_ref();
+                if !replica.is_some_and(|own| closed.iter().any(|copy| copy.is_of(&own.project, &own.service))) {
+                    let addresses = container.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+                    local.projects.extend(addresses.map(|address| (*address, project.clone())));
+                }
                 if let Some(client) = LocalClient::new(container, &details.resolution, inventory) {
                     let client = Arc::new(client);
                     let adopted = container.endpoints.iter().filter_map(|endpoint| inventory.adopted.get(&endpoint.id));

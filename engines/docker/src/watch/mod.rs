@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
+use weft_api::home::DataCopy;
 use weft_api::{Client, ContainerId};
 use weft_attach::HOST_PREFIX;
 use weft_attach::docker_client::{Docker, EVENT_STREAM_ENDED, Event, ListedContainer};
@@ -62,8 +63,14 @@ pub(crate) async fn watch(
     let members = watch.members.subscribe();
     let listings = watch.listings.subscribe();
     let creations = Arc::clone(&watch.creations);
+    let closed = watch.closed.clone();
     watch.local_names = local_names;
     let wakeup = Arc::clone(&watch.wakeup);
+    let on_closed = |copies| {
+        if closed.send_replace(copies) != *closed.borrow() {
+            wakeup.notify_one();
+        }
+    };
     let mut last_logged = String::new();
     upkeep.handle_docker_away();
     loop {
@@ -78,7 +85,7 @@ pub(crate) async fn watch(
                 never = upkeep.follow_containers(&docker) => never,
                 never = upkeep.restore_containers(&docker, lists.clone()) => never,
                 never = projects::report_forever(&router, &docker, &jobs, members.clone()) => never,
-                never = copies::report_forever(&router, &docker, listings.clone(), &creations) => never,
+                never = copies::report_forever(&router, &docker, listings.clone(), &creations, on_closed) => never,
                 never = failed_starts::retry_forever(upkeep, &router, &docker, network) => never,
                 never = upkeep.reconcile_forever(&docker) => never,
             },
@@ -147,6 +154,8 @@ struct Watch {
     listings: watch::Sender<Option<copies::Listing>>,
     /// The signal that the copies of services with data may have changed.
     creations: Arc<Notify>,
+    /// This host's copies that get no clients.
+    closed: watch::Sender<Vec<DataCopy>>,
     events: Arc<Mutex<RecentEvents>>,
     /// The request for a check. Any number of them during a check cause one more.
     wakeup: Arc<Notify>,
@@ -165,6 +174,7 @@ impl Watch {
             members: watch::Sender::default(),
             listings: watch::Sender::default(),
             creations: Arc::default(),
+            closed: watch::Sender::default(),
             events: Arc::default(),
             wakeup: Arc::default(),
         }
@@ -261,7 +271,7 @@ impl Watch {
         register_endpoints(&self.router, &records, &self.inventory.adopted).await;
         self.labelling.reconcile(&self.router, &records, &self.inventory).await;
         // This releases a new container's first queries, whose answers depend on its labels.
-        self.local_names.send_replace(LocalNames::new(&self.inventory));
+        self.local_names.send_replace(LocalNames::new(&self.inventory, &self.closed.borrow()));
         self.lists.send_replace(self.inventory.with_plugin_endpoints(&containers));
         self.naming.reconcile(&self.router, &records, &containers, &self.inventory).await?;
         // This follows the names, since it ends the wait of services that will look them up.
