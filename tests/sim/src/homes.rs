@@ -294,8 +294,15 @@ impl Story {
             return;
         };
         let hint = self.world.replay_hint();
-        let has_name = up.mesh().names().own().next().is_some();
-        assert!(self.are_placed_together(n, taker) || !self.is_open(n) && !has_name, "n{n} serves another copy {hint}");
+        let id = self.dockers[n].running.map(|c| self.world.model.containers[c].id.to_string());
+        let has_name = up.mesh().names().own().any(|record| Some(&record.container) == id.as_ref());
+        let is_served = self.is_open(n) || has_name;
+        assert!(
+            !is_served || self.are_placed_together(n, taker),
+            "n{n} serves another copy than that of n{taker}: {:?}, {:?} {hint}",
+            up.desired().fence,
+            up.status().copies()
+        );
         assert!(n != taker || up.desired().fence.closed.is_empty(), "the copy that n{n} has taken is closed {hint}");
     }
 }
