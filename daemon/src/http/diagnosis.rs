@@ -21,8 +21,8 @@ use super::{Body, Reply, Segment, command, query};
 use crate::daemon::Handle;
 use crate::host::{inspection, traffic};
 
-/// The longest wait for a change of the discovered containers, well within the patience of a client.
-const DISCOVERY_WAIT: Duration = Duration::from_secs(6);
+/// The longest wait for a change of the discovered containers or of the copies, well within the patience of a client.
+const CHANGE_WAIT: Duration = Duration::from_secs(6);
 
 pub(super) fn routes() -> Router<Handle> {
     Router::new()
@@ -31,6 +31,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::SURVEY_CONTAINERS, get(survey_containers))
         .route(routes::DISCOVERY, put(command(|peer, Body(report), now| peer.report_for_discovery(report, now))))
         .route(routes::DISCOVERED, get(discovered))
+        .route(routes::COPIES_CHANGE, get(copies_change))
         .route(routes::INSPECT, post(inspect))
         .route(routes::PATHS, get(paths))
         .route(routes::EVENTS, get(query(|peer, Segment(after)| Ok(peer.events(after)))))
@@ -92,10 +93,20 @@ async fn list(daemon: &Handle, answers: BTreeMap<PeerName, SurveyDetails>) -> Re
 
 async fn discovered(State(daemon): State<Handle>, Segment(version): Segment<u64>) -> Reply<Json<Option<Listing>>> {
     daemon.call(|daemon, now| daemon.peer.discover(now)).await?;
+    wait_for_change(&daemon, move |peer| peer.has_discovered_since(version)).await?;
+    Ok(Json(daemon.query(move |peer| peer.has_discovered_since(version).then(|| peer.discovered())).await?))
+}
+
+async fn copies_change(State(daemon): State<Handle>, Segment(version): Segment<u64>) -> Reply<Json<u64>> {
+    wait_for_change(&daemon, move |peer| peer.status().copies_version() != version).await?;
+    Ok(Json(daemon.query(|peer| peer.status().copies_version()).await?))
+}
+
+async fn wait_for_change(daemon: &Handle, has_changed: impl Fn(&Peer) -> bool + Send + 'static) -> Reply<()> {
     // A handover waits for all calls.
     let gate = daemon.call(|daemon, _| daemon.io.gate.clone()).await?;
-    daemon.until(DISCOVERY_WAIT, move |peer| gate.is_closed() || peer.has_discovered_since(version)).await?;
-    Ok(Json(daemon.query(move |peer| peer.has_discovered_since(version).then(|| peer.discovered())).await?))
+    daemon.until(CHANGE_WAIT, move |peer| gate.is_closed() || has_changed(peer)).await?;
+    Ok(())
 }
 
 async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {

@@ -1,12 +1,18 @@
 //! The folder `/run/weft/compose`, in which the plugin gives Compose and its users what they need to know.
 //!
 //! ```text
-//!   .env        says which host this is, so that a project's files are the same on all hosts
-//!   weft.sock   answers the router's read-only calls about projects, and the provider's own, for all who may use Docker
+//!   .env                 says which host this is, so that a project's files are the same on all hosts
+//!   docker/NAME/.env     says the same, for each DOCKER_HOST and context that is known to be this host's Docker
+//!   homes/PROJECT/.env   counts the containers of the project's services that have their home here
+//!   weft.sock            answers the read-only calls about projects and the provider's own, for all who may use Docker
 //! ```
+//!
+//! Compose removes surplus containers without waiting for any provider. So what must keep it from that is in variables,
+//! which it reads before it does anything.
 //!
 //! Invariant: `.env` outlasts the router and the plugin, since Compose loads no placed project without it.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::{self, Permissions};
 use std::io;
@@ -33,12 +39,21 @@ use crate::proxy::place::copy_access;
 
 /// The variable with the host's name.
 pub const HOST_VARIABLE: &str = "WEFT_COMPOSE_HOST";
+/// The subfolder with the variables for each name of this host's Docker.
+pub const DOCKER_FOLDER: &str = "docker";
+/// The subfolder with the variables for each project.
+pub const HOMES_FOLDER: &str = "homes";
+/// The usual values of `DOCKER_CONTEXT` and `DOCKER_HOST` for the Docker of the same host.
+const LOCAL_DOCKERS: [&str; 3] = ["default", "unix:///var/run/docker.sock", "unix:///run/docker.sock"];
 /// The format in which `docker info` prints what [`Docker::identity`] returns.
 pub const DOCKER_IDENTITY: &str = "{{.ID}} {{.Name}}";
 /// The pause between two attempts to reach a router that is starting.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which the socket follows the permissions of Docker's.
 const ACCESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The numbers of the containers of the services that have their home on this host, by project and service.
+pub(crate) type Homes = BTreeMap<String, BTreeMap<String, usize>>;
 
 /// The folder for Compose.
 #[derive(Debug)]
@@ -71,9 +86,43 @@ impl ComposeFolder {
         if self.host().is_some() {
             files::remove_if_present(&self.variables())?;
             files::remove_if_present(&self.socket())?;
+            for subfolder in [DOCKER_FOLDER, HOMES_FOLDER] {
+                let _ = fs::remove_dir_all(self.0.join(subfolder));
+            }
             let _ = fs::remove_dir(&self.0);
         }
         Ok(())
+    }
+
+    /// Replaces the variables about homes.
+    pub(crate) fn set_homes(&self, homes: &Homes) -> io::Result<()> {
+        let folder = self.0.join(HOMES_FOLDER);
+        for former in fs::read_dir(&folder).into_iter().flatten().flatten() {
+            if !former.file_name().to_str().is_some_and(|project| homes.contains_key(project)) {
+                fs::remove_dir_all(former.path())?;
+            }
+        }
+        // An image can bring labels with any text.
+        let is_plain = |name: &str| name.chars().all(is_in_host_names) && !name.starts_with('.');
+        for (project, services) in homes.iter().filter(|(project, _)| is_plain(project)) {
+            let plain = services.iter().filter(|(service, _)| is_plain(service));
+            let lines = Vec::from_iter(plain.map(|(service, count)| format!("{}={count}\n", home_variable(service))));
+            self.write_variables(&folder.join(project), &lines.concat())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the `.env` of this folder or of one within it, which all users may read, unless it has this text already.
+    fn write_variables(&self, folder: &Path, text: &str) -> io::Result<()> {
+        let path = folder.join(".env");
+        if fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
+            return Ok(());
+        }
+        fs::create_dir_all(folder)?;
+        for level in folder.ancestors().take_while(|level| level.starts_with(&self.0)) {
+            fs::set_permissions(level, Permissions::from_mode(0o755))?;
+        }
+        files::write(&path, 0o644, text.as_bytes())
     }
 
     fn socket(&self) -> PathBuf {
@@ -85,16 +134,17 @@ impl ComposeFolder {
     }
 
     async fn serve(&self, nickname: &str, calls: Router) -> anyhow::Result<()> {
-        fs::create_dir_all(&self.0)?;
-        fs::set_permissions(&self.0, Permissions::from_mode(0o755))?;
         let host = nickname.to_lowercase().replace(|letter| !is_in_host_names(letter), "_");
         let variables = format!("{HOST_VARIABLE}={host}\n{}={host}\n", variable_of(&host));
-        files::write(&self.variables(), 0o644, variables.as_bytes())?;
+        self.write_variables(&self.0, &variables)?;
+        let docker = Docker::socket()?;
+        for name in LOCAL_DOCKERS.into_iter().chain([format!("unix://{}", docker.display()).as_str()]) {
+            self.write_variables(&self.0.join(DOCKER_FOLDER).join(name), &variables)?;
+        }
 
         let socket = self.socket();
         let (listener, _) = files::replace_socket(&socket, &socket.with_extension("new"), Some(0o600))?;
         tokio::spawn(axum::serve(listener, calls).into_future());
-        let docker = Docker::socket()?;
         while copy_access(&docker, &socket).is_ok() {
             sleep(ACCESS_INTERVAL).await;
         }
@@ -110,6 +160,11 @@ pub fn is_in_host_names(letter: char) -> bool {
 /// Returns the variable that only this host sets, to its name. Compose can test for a variable, but not for a value.
 pub fn variable_of(host: &str) -> String {
     format!("WEFT_ON_{}", host.replace(['-', '.'], "_"))
+}
+
+/// Returns the variable that the home of a service sets, to the number of its containers.
+pub fn home_variable(service: &str) -> String {
+    format!("WEFT_HOME_OF_{}", service.replace(['-', '.'], "_"))
 }
 
 /// Fills the folder as soon as the router answers, and serves its socket.

@@ -196,6 +196,27 @@ pub fn checksum(text: &[u8]) -> String {
 }
 
 /// Returns whether a bind mount from this path gives a container a part of the host's system, such as Docker's socket.
-pub fn is_of_system(source: &Path) -> bool {
-    source == Path::new("/") || SYSTEM_FOLDERS.iter().any(|folder| source.starts_with(folder))
+/// What is within the folder of its `project` is not, even if that lies below `/etc`.
+pub fn is_of_system(source: &Path, project: &Path) -> bool {
+    let is_of_project = SYSTEM_FOLDERS.iter().any(|folder| project.starts_with(folder) && project != Path::new(folder))
+        && source.starts_with(project);
+    source == Path::new("/") || !is_of_project && SYSTEM_FOLDERS.iter().any(|folder| source.starts_with(folder))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_projects_own_folder_is_no_part_of_the_system() {
+        for (source, project, expected) in [
+            ("/etc/shop/data", "/etc/shop", false),
+            ("/etc/ssl", "/etc/shop", true),
+            ("/etc/ssl", "/etc", true),
+            ("/run/docker.sock", "/", true),
+            ("/srv/data", "/etc/shop", false),
+        ] {
+            assert_eq!(is_of_system(Path::new(source), Path::new(project)), expected, "{source} in {project}");
+        }
+    }
 }

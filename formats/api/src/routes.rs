@@ -116,6 +116,8 @@ pub const JOBS: &str = "/jobs";
 pub const DOCKER: &str = "/docker";
 /// `PUT`: a [`CopiesReport`](crate::home::CopiesReport); `GET`: a list of [`DataCopy`](crate::home::DataCopy).
 pub const COPIES: &str = "/copies";
+/// `GET`: the version of the list at [`COPIES`], once that differs from this one or some seconds have passed.
+pub const COPIES_CHANGE: &str = "/copies/{version}";
 /// `POST` with [`Take`](crate::home::Take): nothing.
 pub const HOMES: &str = "/homes";
 /// `PUT`: changes of this host's containers, for discovery.

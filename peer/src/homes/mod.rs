@@ -107,6 +107,10 @@ impl Homes {
         self.table.changes() + self.report.changes() + self.withheld.changes() + u64::from(!self.is_inheriting)
     }
 
+    pub(crate) fn claim_changes(&self) -> u64 {
+        self.table.changes()
+    }
+
     /// Replaces Docker's report.
     pub(crate) fn set_report(&mut self, mut report: CopiesReport) {
         report.copies.truncate(MAX_COPIES);

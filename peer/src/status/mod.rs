@@ -196,6 +196,11 @@ impl<'a> Status<'a> {
         self.homes.list(self.mesh)
     }
 
+    /// Returns a number that changes whenever a claim does.
+    pub fn copies_version(&self) -> u64 {
+        self.homes.claim_changes()
+    }
+
     /// Returns the addresses that a local container holds.
     pub fn lookup(&self, container: &ContainerId) -> api::Addresses {
         convert::addresses(self.mesh.ipam().lookup(container))

@@ -43,10 +43,11 @@ impl Replica {
     /// Reads an item of Docker's list; `None` if it serves no Compose service, or is being removed.
     pub(super) fn parse(summary: &ContainerSummary) -> Option<Self> {
         let labels = &summary.labels;
+        let folder = PathBuf::from(labels.get(FOLDER_LABEL)?);
         let writable = summary.mounts.iter().filter(|mount| mount.is_writable);
         let mut written = Vec::from_iter(writable.filter_map(|mount| match mount.kind.as_str() {
             "volume" => Some(Storage::Volume(mount.name.clone())),
-            "bind" if !is_of_system(&mount.source) => Some(Storage::Folder(mount.source.clone())),
+            "bind" if !is_of_system(&mount.source, &folder) => Some(Storage::Folder(mount.source.clone())),
             _ => None,
         }));
         written.sort();
@@ -57,7 +58,7 @@ impl Replica {
             is_one_off: is_one_off(labels),
             state: state_of(summary)?,
             created: summary.created,
-            folder: labels.get(FOLDER_LABEL)?.into(),
+            folder,
             file: labels.get(FILES_LABEL)?.split(',').next()?.into(),
             written,
         })

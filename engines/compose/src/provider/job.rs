@@ -90,7 +90,8 @@ impl Service {
 
 /// Returns a checksum of the files that Git has at a path; `None` if it has none.
 fn tracked_files(path: &Path) -> Option<String> {
-    if !path.is_absolute() || is_of_system(path) {
+    // Some hosts keep `/etc` in Git.
+    if !path.is_absolute() || is_of_system(path, &std::env::current_dir().ok()?) {
         return None;
     }
     let (folder, name) = if path.is_dir() { (path, ".".as_ref()) } else { (path.parent()?, path.file_name()?) };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use weft_api::compose::{Hosts, Placement};
+use weft_docker::compose_folder::home_variable;
 use weft_terminal::output::joined;
 use weft_terminal::table::{Table, or_dash};
 
@@ -49,8 +50,10 @@ impl<'a> Plan<'a> {
         for name in self.project.services.keys().filter(|name| !runs_on(self.placement, name, host)) {
             // `up` reads the one number and `start` the other, and Compose refuses them if they differ.
             let absent = services.entry(name.clone()).or_default();
-            absent["scale"] = 0.into();
-            absent["deploy"]["replicas"] = 0.into();
+            // The service's home keeps its containers, which Compose would remove before the provider can refuse.
+            let count = format!("${{{}:-0}}", home_variable(name));
+            absent["scale"] = json!(count);
+            absent["deploy"]["replicas"] = json!(count);
             absent["pull_policy"] = "never".into();
             if let Some(hosts) = self.placement.hosts_of(name).filter(|_| self.storage.sees_data(name)) {
                 let mut mounts = absent["volumes"].as_array().cloned().unwrap_or_default();
@@ -69,7 +72,7 @@ impl<'a> Plan<'a> {
         for (name, service) in &self.project.services {
             let mut providers = Vec::new();
             // The files do not show all data, since an image can bring a volume. A service of other hosts depends on
-            // the provider too, so that a refusal keeps the container that it may still have here.
+            // the provider too, since this host may still be its home.
             if let Some(hosts) = self.placement.hosts_of(name) {
                 placed
                     .push(Wait { service: name.clone(), condition: Condition::Only, hosts: hosts.clone() }.to_string());
@@ -151,9 +154,9 @@ pub(super) mod tests {
         let plan = Plan::new(&project, &placement);
         let services = plan.services_for("c");
         assert_eq!(Vec::from_iter(services.keys()), ["db", "proxy", "web", "weft-before-web", "weft-placement"]);
-        assert_eq!(services["db"]["scale"], 0);
+        assert_eq!(services["db"]["scale"], "${WEFT_HOME_OF_db:-0}");
         assert_eq!(services["weft-before-web"]["provider"]["options"], json!({ "require": ["db:healthy:a"] }));
-        assert!(project.services.keys().all(|name| plan.services_for(OTHER_HOSTS)[name]["scale"] == 0));
+        assert!(project.services.keys().all(|name| plan.services_for(OTHER_HOSTS)[name]["scale"].is_string()));
     }
 
     #[test]

@@ -113,7 +113,9 @@ impl Source {
     /// Returns the source of a mount; `None` if the project's files show that it has no data of one host.
     pub(super) fn of(project: &Project, mount: &Mount) -> Option<Self> {
         match mount.kind.as_str() {
-            "bind" if !is_of_system(Path::new(&mount.source)) => Some(Self::path(project, &mount.source)),
+            "bind" if !is_of_system(Path::new(&mount.source), &project.directory) => {
+                Some(Self::path(project, &mount.source))
+            }
             "volume" if mount.source.is_empty() => Some(Self::Anonymous),
             "volume" if project.volumes.get(&mount.source).is_none_or(|volume| volume.is_local()) => {
                 Some(Self::volume(project, &mount.source))

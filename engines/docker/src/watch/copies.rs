@@ -23,6 +23,7 @@ use weft_wire::MacAddr;
 
 use super::checkout::{Checkout, HostFiles};
 use super::projects::FILES_INTERVAL;
+use crate::compose_folder::{ComposeFolder, Homes};
 use crate::driver::is_our_driver;
 
 /// The pause after a report has failed.
@@ -59,11 +60,20 @@ pub(super) async fn report_forever(
 ) -> anyhow::Error {
     let host = HostFiles::of(docker);
     let mut facts = Facts::default();
+    let mut version = 0;
     loop {
         let listing = listings.borrow_and_update().clone();
         let mut pause = FILES_INTERVAL;
+        let mut has_copies = false;
         match report(router, docker, &host, &mut facts, listing).await {
-            Ok(closed) => on_closed(closed),
+            Ok(mut own) => {
+                has_copies = !own.is_empty();
+                if let Err(error) = ComposeFolder::beside(router.socket()).set_homes(&facts.homes(&own)) {
+                    debug!(%error, "Compose is not told of this host's homes");
+                }
+                own.retain(|copy| copy.role != Role::Home);
+                on_closed(own);
+            }
             Err(error) => {
                 debug!(%error, "the copies of services with data cannot be reported");
                 facts = Facts::default();
@@ -73,12 +83,13 @@ pub(super) async fn report_forever(
         tokio::select! {
             () = creations.notified() => facts = Facts::default(),
             Ok(()) = listings.changed() => {}
+            Ok(newer) = router.copies_change(version), if has_copies => version = newer,
             () = sleep(pause) => {}
         }
     }
 }
 
-/// Sends one report, and returns the local copies that are closed.
+/// Sends one report, and returns what the router makes of the copies in it.
 async fn report(
     router: &Client,
     docker: &Docker,
@@ -108,13 +119,9 @@ async fn report(
         report.macs = facts.containers.iter().flat_map(macs_of).collect();
     }
     router.report_copies(&report).await?;
-    let mut closed = if report.copies.is_empty() { Vec::new() } else { router.copies().await? };
-    closed.retain(|copy| {
-        copy.is_local
-            && copy.role != Role::Home
-            && report.copies.iter().any(|own| own.is_of(&copy.project, &copy.service))
-    });
-    Ok(closed)
+    let mut own = if report.copies.is_empty() { Vec::new() } else { router.copies().await? };
+    own.retain(|copy| copy.is_local && report.copies.iter().any(|one| one.is_of(&copy.project, &copy.service)));
+    Ok(own)
 }
 
 impl Facts {
@@ -149,6 +156,17 @@ impl Facts {
 
     fn replicas(&self) -> impl Iterator<Item = (&ListedContainer, &Replica)> {
         self.containers.iter().filter_map(|container| Some((container, container.replica.as_ref()?)))
+    }
+
+    /// Counts the containers of the services whose home this host is.
+    fn homes(&self, own: &[DataCopy]) -> Homes {
+        let mut homes = Homes::new();
+        for (_, Replica { project, service, is_one_off, .. }) in self.replicas() {
+            if !is_one_off && own.iter().any(|copy| copy.role == Role::Home && copy.is_of(project, service)) {
+                *homes.entry(project.clone()).or_default().entry(service.clone()).or_default() += 1;
+            }
+        }
+        homes
     }
 
     fn uses(&self, storage: &Storage) -> bool {

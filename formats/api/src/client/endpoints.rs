@@ -87,6 +87,11 @@ impl Client {
         self.get(routes::COPIES).await
     }
 
+    /// Waits for some seconds until [`Self::copies`] has another version than this, and returns its version.
+    pub async fn copies_change(&self, version: u64) -> Called<u64> {
+        self.get(&format!("{}/{version}", routes::COPIES)).await
+    }
+
     /// Makes this host the home of a service.
     pub async fn take_home(&self, take: &Take) -> Called<()> {
         self.send(Method::POST, routes::HOMES, Some(take)).await
