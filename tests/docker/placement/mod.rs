@@ -1,5 +1,7 @@
 //! Projects whose services are placed on hosts: plain Compose commands, the manual's move, and the verdict.
 
+mod dependencies;
+mod homes;
 mod verdict;
 
 use rand_chacha::ChaCha8Rng;
@@ -13,6 +15,8 @@ use crate::names::hosts;
 use crate::projects::wait_for_text;
 
 const MANUAL: &str = "docs/reference/compose.md";
+const DATA_PAGE: &str = "docs/reference/data.md";
+const PLACE_AS_BEFORE: &str = "weft setup compose --place db=node03 --place migrate=node03";
 /// A line that asks the proxy for the number of rows.
 const COUNT: &str = "sleep 1 | busybox nc 10.77.0.1 80";
 
@@ -27,17 +31,34 @@ fn a_database_is_awaited_across_hosts_and_moves_with_its_rows_as_the_manual_says
 
     let to = bed.path("node02", "/run/shop");
     bed.sh("node03", &format!("echo 'cp $1 {}' >/run/bin/scp; chmod +x /run/bin/scp", to.display()));
-    run_section(&bed, "/run/shop", MANUAL, "Moving a service");
+    run_section(&bed, "/run/shop", DATA_PAGE, "Moving a database");
     assert_eq!(hosts_with_database(&bed), ["node02"]);
     wait_for_text(&bed, "node03", COUNT, "1000");
     wait_for_text(&bed, "node03", "weft check", "all is well");
     bed.sh("node03", "test -e /var/lib/docker/volumes/shop_data/_data/PG_VERSION");
 
-    for host in ["node01", "node03"] {
+    // A rollback of the files changes no container on either host.
+    for host in ["node02", "node03"] {
+        let refusal = within(&bed, host, "shop", &format!("{PLACE_AS_BEFORE}; ! docker compose up -d"));
+        assert!(refusal.contains("db has its data on node02, but these files place it on node03"), "{refusal}");
+        within(&bed, host, "shop", "weft setup compose --place db=node02 --place migrate=node02");
+    }
+    assert_eq!(hosts_with_database(&bed), ["node02"]);
+    bed.sh("node01", "docker exec shop-web-1 psql -c 'insert into stock values (1)'");
+
+    run_section(&bed, "/run/shop", DATA_PAGE, "Losing a database");
+    within(&bed, "node03", "shop", &format!("{PLACE_AS_BEFORE}; docker compose up -d"));
+    bed.sh("node02", "weft launch");
+    wait_for_text(&bed, "node01", "weft check", "gets no clients on node02, because its home is node03");
+    for host in ["node01", "node02"] {
+        wait_for_text(&bed, host, "docker exec shop-web-1 psql -Atc 'select count(*) from stock'", "1000");
+    }
+
+    for host in ["node01", "node02"] {
         within(&bed, host, "shop", "docker compose down");
     }
-    within(&bed, "node02", "shop", "weft setup compose --undo; test ! -e .weft; docker compose up -d --force-recreate");
-    wait_for_text(&bed, "node03", &COUNT.replace("0.1", "0.2"), "1000");
+    within(&bed, "node03", "shop", "weft setup compose --undo; test ! -e .weft; docker compose up -d --force-recreate");
+    wait_for_text(&bed, "node02", &COUNT.replace("0.1", "0.3"), "1000");
 }
 
 #[test]
@@ -84,7 +105,7 @@ fn outdated_files_and_a_host_without_weft_start_no_database_and_none_of_it_needs
     within(&bed, "node02", "shop", "docker compose up -d; docker compose stop; docker compose start");
     bed.wait_for_ping("node02", "shop-web-1", "db");
     let refusal = within(&bed, "node02", "shop", "weft setup compose --place db=node02; ! docker compose up -d");
-    assert!(refusal.contains("db has a container on node01"), "{refusal}");
+    assert!(refusal.contains("db has its data on node01, but these files place it on node02"), "{refusal}");
     let refusal =
         within(&bed, "node02", "shop", "weft stop; docker compose ps; rm -r /run/weft; ! docker compose up -d");
     assert!(refusal.contains("weft has not said which host this is"), "{refusal}");
@@ -92,19 +113,20 @@ fn outdated_files_and_a_host_without_weft_start_no_database_and_none_of_it_needs
 }
 
 #[test]
-fn a_checkout_without_the_placement_and_a_standby_are_warned_of_a_second_database() {
+fn a_checkout_without_the_placement_gets_the_home_and_a_standby_needs_a_take() {
     let bed = hosts(2);
     bed.on_all(|bed, host| write(bed, host, "shop", "services: {db: *server}"));
     within(&bed, "node01", "shop", "weft setup compose --place db=node01; docker compose up -d");
     wait_for_text(&bed, "node02", "weft ps --projects", "running");
     let said = within(&bed, "node02", "shop", "weft setup compose");
-    assert!(said.contains("node01 runs this project with a placement"), "{said}");
+    assert!(said.contains("placed where the data is: db on node01"), "{said}");
 
     bed.sh("node01", "weft stop");
     wait_for_text(&bed, "node02", "cat /var/lib/weft/weft.log", "a peer is gone");
-    let said =
-        within(&bed, "node02", "shop", "weft setup compose --place db=node02; docker compose --progress plain up -d");
-    assert!(said.contains("WARNING: the data of db may be on node01"), "{said}");
+    let refusal = within(&bed, "node02", "shop", "weft setup compose --place db=node02; ! docker compose up -d");
+    assert!(refusal.contains("copy its data and run `weft project take db` on node02"), "{refusal}");
+    let said = within(&bed, "node02", "shop", "weft project take db; docker compose up -d");
+    assert!(said.contains("is empty or missing"), "{said}");
     assert_eq!(hosts_with_database(&bed), ["node01", "node02"]);
 }
 

@@ -27,17 +27,21 @@ fn check_and_trace_name_each_mistake_in_a_project() {
     expect_in_trace(&bed, "project_names_differ");
     within(&bed, "node02", "shop-main", "docker compose down");
 
-    within(&bed, "node02", "shop", "weft setup compose; docker compose up -d");
-    expect_in_trace(&bed, "service_data_split");
+    bed.sh("node02", &format!("cp -r {}/. /run/shop", bed.path("node01", "/run/shop").display()));
+    within(&bed, "node02", "shop", "docker compose up -d");
+    expect_in_trace(&bed, "service_not_at_home");
     on_both(PLACE);
     expect(&bed, &[]);
 
-    within(&bed, "node02", "shop", "docker compose up -d --scale db=1; docker start shop-db-1");
-    expect_in_trace(&bed, "service_misplaced");
+    let refusal = within(&bed, "node02", "shop", "! docker compose up -d --scale db=1");
+    assert!(refusal.contains("db-has-its-data-on-node01"), "{refusal}");
+    within(&bed, "node01", "shop", "docker compose up -d --scale web=1; docker start shop-web-1");
+    expect(&bed, &["service_misplaced"]);
+    within(&bed, "node01", "shop", "docker compose up -d");
     within(&bed, "node02", "shop", "echo '# new' >>compose.yaml; docker compose up -d");
     expect(&bed, &["project_files_differ"]);
 
-    let file = "services: {db: {<<: *server, networks: [back]}, web: {<<: *server, networks: [default, back]}}";
+    let file = "services: {db: {<<: *server, networks: [back]}, web: {<<: *server, volumes: [], tmpfs: /data, networks: [default, back]}}";
     bed.on_all(|bed, host| write(bed, host, "shop", &format!("{file}\nnetworks: {{back: }}")));
     on_both("docker compose up -d");
     expect_in_trace(&bed, "project_network_local");
