@@ -91,7 +91,10 @@ impl<'a> Plan<'a> {
                 services.entry(name.clone()).or_default()["depends_on"] = json!(providers);
             }
         }
-        services.insert(PLACEMENT_PROVIDER.to_owned(), provider(&json!({ "host": [host], "require": placed })));
+        let mut check = provider(&json!({ "host": [host], "require": placed }));
+        // On a host without containers, Compose would otherwise fail because the provider has none to start.
+        check["scale"] = 0.into();
+        services.insert(PLACEMENT_PROVIDER.to_owned(), check);
     }
 
     /// Returns the options of the provider that runs before a service; none if it needs no provider on this host.
