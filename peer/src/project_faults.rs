@@ -44,9 +44,14 @@ pub enum ProjectFault {
     )]
     FilesDiffer { project: String, versions: String },
     #[error(
-        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: `docker compose up -d` on {host} removes its containers, unless that is the home of its data, which only `weft project take {service}` moves"
+        "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: {}",
+        if *is_home {
+            format!("its data is there, so run `weft setup compose --place {service}={host}`, or copy the data and run `weft project take {service}` on {placed_on}")
+        } else {
+            format!("`docker compose up -d` on {host} removes its containers")
+        }
     )]
-    WrongHost { project: String, service: String, host: String, placed_on: String },
+    WrongHost { project: String, service: String, host: String, placed_on: String, is_home: bool },
     #[error(
         "the service {service} of the Compose project {project} runs on {hosts}, with separate data on each, and clients get any of them: run `weft project take {service}` on the host with the right data, or if each should keep its own, `weft setup compose --place {service}={hosts}`"
     )]
@@ -154,6 +159,7 @@ impl<'a> Project<'a> {
             service: service.service.clone(),
             host: service.host.clone(),
             placed_on: listed(hosts.iter().map(String::as_str)),
+            is_home: service.has_data,
         })
     }
 
