@@ -221,7 +221,8 @@ impl Bed {
         let log = File::options().create(true).append(true).open(this.folder.join("dockerd.log")).unwrap();
         let cgroup = format!("--cgroup-parent=/{}", self.cgroup());
         let extra_args: Vec<&str> = this.docker_args.iter().map(String::as_str).collect();
-        let daemon = [&["dockerd", &cgroup], extra_args.as_slice()].concat();
+        // `nsenter` stops with a child that a test freezes, and would then never let the host end. So a shell is its child.
+        let daemon = [&["sh", "-c", "\"$@\"; exit", "sh", "dockerd", &cgroup], extra_args.as_slice()].concat();
         let mut command = self.command(host, &daemon);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap());
         let mut child = command.stderr(log).spawn().unwrap();
