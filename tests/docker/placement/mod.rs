@@ -2,6 +2,7 @@
 
 mod dependencies;
 mod homes;
+mod upgrade;
 mod verdict;
 
 use rand_chacha::ChaCha8Rng;
