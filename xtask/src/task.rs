@@ -163,6 +163,9 @@ fn chaos(docker: Option<&str>, options: &[String]) -> Result<(), String> {
         step = step.env(released::VARIABLE, released::program()?);
         step = step.env("WEFT_TEST_CONDA", engines::nomad_and_compose()?);
     }
+    if options.iter().any(|word| word == "--data") {
+        step = step.env("WEFT_TEST_APPLICATIONS", engines::applications()?);
+    }
     if let Some(release) = docker {
         step = step.env("WEFT_TEST_DOCKER", docker::docker_release(release)?);
     }

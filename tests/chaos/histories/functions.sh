@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The words of a history's steps. SHARED is a folder of all hosts, and NEW and OLD are the
+# The words of a history's steps. SHARED is a folder of all hosts, DISKS has each host's files, and NEW and OLD are the
 # programs under test and of the last release. With REFERENCE, all networks are plain bridges of Docker's.
 
 [ -z "$REFERENCE" ] || weft() { :; }

@@ -11,10 +11,12 @@
 //! | `expect KIND` | waits until the model has this complaint, after a planted fault |
 //!
 //! The model reads from Docker what runs where, so any part of a history is a history too, and a failed one shrinks. With
-//! `--reference` the hosts have no weft, which tests the model against Docker's own bridges.
+//! `--reference` the hosts have no weft, which tests the model against Docker's own bridges. With `--data` the
+//! steps and the model are those of [`data`].
 
 mod addresses;
 mod container;
+mod data;
 mod generate;
 mod model;
 mod play;
@@ -61,6 +63,9 @@ pub(crate) struct Options {
     /// Leave weft out, to test the model against Docker's bridges
     #[arg(long)]
     reference: bool,
+    /// Deploy, break and move a database instead, while clients on all hosts write to it
+    #[arg(long, conflicts_with = "reference")]
+    data: bool,
     /// Play this history instead
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,
@@ -93,9 +98,9 @@ fn play_seeds(options: &Options) -> Vec<Played> {
     let work = || {
         let mut all = Vec::new();
         while let Some(seed) = next_seed(&seeds) {
-            let mut generator = Generator::new(seed, options.rounds);
-            let played = play(options, |containers| generator.next_step(containers));
-            played.report(&Path::new(FOLDER).join(format!("{seed}.steps")));
+            let played = play_seed(seed, options);
+            let prefix = if options.data { "data-" } else { "" };
+            played.report(&Path::new(FOLDER).join(format!("{prefix}{seed}.steps")));
             all.push(played);
         }
         all
@@ -104,6 +109,15 @@ fn play_seeds(options: &Options) -> Vec<Played> {
         let jobs: Vec<_> = (0..options.jobs).map(|_| scope.spawn(work)).collect();
         jobs.into_iter().flat_map(|job| job.join().unwrap()).collect()
     })
+}
+
+fn play_seed(seed: u64, options: &Options) -> Played {
+    if options.data {
+        let mut generator = data::Generator::new(seed, options.rounds);
+        return data::play(options, |situation| generator.next_step(situation));
+    }
+    let mut generator = Generator::new(seed, options.rounds);
+    play(options, |containers| generator.next_step(containers))
 }
 
 fn next_seed(seeds: &Mutex<impl Iterator<Item = u64>>) -> Option<u64> {
@@ -123,8 +137,8 @@ fn replay(file: &Path, options: &Options) -> Played {
 }
 
 fn play_steps(steps: &[&str], options: &Options) -> Played {
-    let mut steps = steps.iter();
-    play(options, |_| steps.next().map(|step| (*step).to_owned()))
+    let mut steps = steps.iter().map(|step| (*step).to_owned());
+    if options.data { data::play(options, |_| steps.next()) } else { play(options, |_| steps.next()) }
 }
 
 /// Drops ever shorter runs of steps, as long as the same kind of complaint remains. The first and the last step stay.

@@ -41,8 +41,8 @@ pub(super) struct Played {
     pub(super) steps: Vec<String>,
     pub(super) complaints: Vec<Complaint>,
     /// The steps with their times and errors, and after a failure the logs of the hosts.
-    log: String,
-    took: Duration,
+    pub(super) log: String,
+    pub(super) took: Duration,
 }
 
 struct Player<'a> {
@@ -172,7 +172,8 @@ impl Player<'_> {
                 if words == ["reboot"] {
                     self.site.run(host, "stop_docker; weft stop");
                 }
-                self.site.power_cycle(host)
+                self.site.power_off(host);
+                self.site.power_on(host)
             }
             ["restart_docker", signal @ ..] => {
                 self.kept.handle_docker_restart(self.containers.iter().filter(|found| found.host == host));

@@ -1,6 +1,7 @@
 //! The three Docker hosts on which a history is played. The second has `live-restore`.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -58,9 +59,12 @@ impl Site {
         self.bed.start_docker_within(&name(host), STEP_TIMEOUT);
     }
 
-    /// Cuts a host's power, and boots it in the order of the services.
-    pub(super) fn power_cycle(&mut self, host: usize) -> Outcome {
+    pub(super) fn power_off(&mut self, host: usize) {
         self.bed.power_off(&name(host));
+    }
+
+    /// Boots a host in the order of the services.
+    pub(super) fn power_on(&mut self, host: usize) -> Outcome {
         self.bed.power_on(&name(host));
         let launched = self.run(host, "weft launch");
         self.start_docker(host);
@@ -74,13 +78,19 @@ impl Site {
     /// Builds the command that runs a line on a host, with the words of `functions.sh`.
     pub(super) fn command(&self, host: usize, line: &str) -> Command {
         let variables = format!(
-            "SHARED={} NEW={} OLD={} REFERENCE={}",
+            "SHARED={} DISKS={} NEW={} OLD={} REFERENCE={}",
             self.shared.path().display(),
+            self.bed.disk(&name(host)).parent().unwrap().display(),
             programs::on_hosts(),
             programs::last_release(),
             if self.is_reference { "yes" } else { "" },
         );
         self.bed.command(&name(host), &["bash", "-c", &format!("{variables}\n{FUNCTIONS}\n{line}")])
+    }
+
+    /// Returns the folder that all hosts share.
+    pub(super) fn shared(&self) -> &Path {
+        self.shared.path()
     }
 
     pub(super) fn containers(&self, host: usize) -> Vec<Container> {

@@ -27,6 +27,7 @@ pub(crate) const NIGHTLY: &[Part] = &[
     Part { task: "chaos", reads: CHAOS },
     Part { task: "chaos --docker 20 histories --count 12", reads: CHAOS },
     Part { task: "chaos --docker 28 histories --seed 13 --count 12", reads: CHAOS },
+    Part { task: "chaos --docker 28 histories --data --count 5", reads: CHAOS },
     Part { task: "chaos histories --reference", reads: CHAOS },
     Part { task: "scale --peers 3,20,50", reads: &[&["tests/scale", "tests/sim"], SUPPORT] },
     Part { task: "machines --upgrades 3", reads: &[MACHINES, SUPPORT, &["tests/netns", "tests/release"]] },
