@@ -33,11 +33,13 @@ pub struct TakeArgs {
 enum Data {
     /// The host is a home already.
     Current,
+    /// The host is a home as far as it knows, but another that does not answer may have taken the service.
+    Uncertain,
     /// Some of the storage is missing or empty.
     Empty,
-    /// A container has run on the storage, while clients have had another copy since.
+    /// A container may have run on the storage, while clients have had another copy since.
     Older,
-    /// Somebody has filled the storage, and no container has run on it.
+    /// Somebody has filled the storage of a container that has never run.
     Copied,
 }
 
@@ -58,24 +60,27 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
     };
     let here = caller.client.status().await?.router.nickname.to_lowercase();
     let placed_on = placed_on(caller, args, &project, &here).await?;
+    let silent = Vec::from_iter(caller.client.survey().await?.silent.into_iter().map(|host| host.nickname));
     let before = copies(caller, &project, service).await?;
-    let empty = empty_storage(&before).await?;
-    caller
-        .client
-        .take_home(&Take { project: project.clone(), service: service.clone(), placed_on: placed_on.clone() })
-        .await?;
+    let storage = storage_here(&before);
+    let empty = empty_among(&storage).await?;
+    let data = Data::of(before.iter().find(|copy| copy.is_local), !empty.is_empty(), silent.is_empty());
+    let take = Take { project: project.clone(), service: service.clone(), placed_on: placed_on.clone() };
+    caller.client.take_home(&take).await?;
 
-    let own = before.iter().find(|copy| copy.is_local);
-    let data = Data::of(own, &empty);
-    let storage = joined(own.iter().flat_map(|copy| &copy.storage), " and ");
     match data {
         Data::Current | Data::Copied => {}
+        Data::Uncertain => caller.output.note(&format!(
+            "{service} may get older data: if {}, which does not answer, has taken it, this host lacks what clients have written there",
+            joined(&silent, " or ")
+        )),
         Data::Empty => caller.output.note(&format!(
             "{service} gets no data: {} on this host is empty or missing, so restore the data before clients write",
             joined(&empty, " and ")
         )),
         Data::Older => caller.output.note(&format!(
-            "{service} gets older data: {storage} here lacks what clients have written elsewhere, unless you have replaced its files"
+            "{service} gets older data: {} here lacks what clients have written elsewhere, unless you have replaced its files",
+            joined(&storage, " and ")
         )),
     }
     let after = copies(caller, &project, service).await?;
@@ -95,12 +100,13 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
 }
 
 impl Data {
-    fn of(own: Option<&DataCopy>, empty: &[Storage]) -> Self {
+    fn of(own: Option<&DataCopy>, is_empty: bool, do_all_answer: bool) -> Self {
         match own {
-            Some(own) if own.role == Role::Home && empty.is_empty() => Self::Current,
-            _ if !empty.is_empty() => Self::Empty,
-            Some(own) if own.has_run => Self::Older,
-            Some(_) | None => Self::Copied,
+            _ if is_empty => Self::Empty,
+            Some(own) if own.role == Role::Home && do_all_answer => Self::Current,
+            Some(own) if own.role == Role::Home => Self::Uncertain,
+            Some(own) if !own.has_run => Self::Copied,
+            Some(_) | None => Self::Older,
         }
     }
 }
@@ -121,20 +127,25 @@ async fn placed_on(caller: &Caller, args: &TakeArgs, project: &str, here: &str) 
     Ok(own.and_then(|own| own.placed_on).unwrap_or_default())
 }
 
-/// Returns the service's storage that is missing or empty on this host. Until this host has had a container, the names
-/// are those on the other hosts.
-async fn empty_storage(copies: &[DataCopy]) -> anyhow::Result<Vec<Storage>> {
-    let own = copies.iter().find(|copy| copy.is_local && !copy.storage.is_empty());
-    let all = BTreeSet::from_iter(copies.iter().flat_map(|copy| copy.storage.clone()));
+/// Returns the service's storage on this host. Until this host has had a container, the names are those on the others.
+fn storage_here(copies: &[DataCopy]) -> BTreeSet<&Storage> {
+    match copies.iter().find(|copy| copy.is_local && !copy.storage.is_empty()) {
+        Some(own) => own.storage.iter().collect(),
+        None => copies.iter().flat_map(|copy| &copy.storage).collect(),
+    }
+}
+
+/// Returns the storage that is missing or empty.
+async fn empty_among<'a>(all: &BTreeSet<&'a Storage>) -> anyhow::Result<Vec<&'a Storage>> {
     let docker = Docker::open().await?;
     let mut empty = Vec::new();
-    for storage in own.map_or(&all, |own| &own.storage) {
+    for storage in all.iter().copied() {
         let is_filled = match storage {
             Storage::Volume(name) => docker.volume(name).await?.is_some_and(|volume| has_data(&volume.mountpoint)),
             Storage::Folder(path) => has_data(path),
         };
         if !is_filled {
-            empty.push(storage.clone());
+            empty.push(storage);
         }
     }
     Ok(empty)

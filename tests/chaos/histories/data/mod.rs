@@ -208,8 +208,9 @@ impl Player<'_> {
         };
         let is_home = host == self.situation.home;
         let is_true = match data.as_str() {
-            // A former home that has not heard of its successor cannot know better.
-            "current" => is_home || is_behind,
+            "current" => is_home,
+            // A former home may not have heard of its successor.
+            "uncertain" => is_home || is_behind,
             "empty" | "older" => !is_home,
             _ => false,
         };
