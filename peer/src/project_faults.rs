@@ -19,11 +19,11 @@ pub enum ProjectFault {
     #[error(
         "the service {service} of the Compose project {project} gets no clients on {host}, because {}: {remedy}; if the data on {host} is the right one, run `weft project take {service}` there",
         if homes.is_empty() { "clients have had other data, which was removed".to_owned() } else { format!("its home is {homes}") },
-        remedy = if homes.is_empty() { format!("remove its container and volumes on {host}") } else { format!("place it with `weft setup compose --place {service}={homes}`, give all hosts the files, and run `docker compose up -d` without -f") }
+        remedy = if homes.is_empty() { format!("remove its container and volumes on {host}") } else { format!("run `docker compose rm -sf {service}` on {host}, and give it the files of `weft setup compose --place {service}={homes}`") }
     )]
     NotAtHome { project: String, service: String, host: String, homes: String },
     #[error(
-        "the folder of the Compose project {project} on {host} has .weft, but not the lines that load it, so the project runs there without weft: copy the override file or .env from where `weft setup compose` ran, with `git add -f` if Git ignores it, and run `docker compose up -d`"
+        "the folder of the Compose project {project} on {host} has .weft, but not the lines that load it, so the project runs there without weft: copy the override file or .env from where `weft setup compose` ran, with `git add -f` if Git ignores it, and run `docker compose up -d --force-recreate`"
     )]
     NoHook { project: String, host: String },
     #[error(
