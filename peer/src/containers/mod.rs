@@ -9,6 +9,7 @@
 
 mod compose_services;
 pub(crate) mod declared;
+mod fence;
 mod index;
 mod project_networks;
 pub(crate) mod projects;
@@ -160,11 +161,6 @@ impl Containers {
             .filter(|interface| links.get(&interface.port) != self.other_links.get(&interface.port));
         self.changed.extend(changed.map(|interface| interface.container.to_string()));
         self.other_links = links;
-    }
-
-    /// Returns the interfaces that the container behind a port has to networks that are not weft's.
-    pub(crate) fn other_links(&self, interface: &Interface) -> impl Iterator<Item = &OtherLink> + use<'_> {
-        self.other_links.get(&interface.port).into_iter().flatten()
     }
 
     /// Sets or removes a container that another peer publishes.

@@ -29,7 +29,7 @@ impl Peer {
             self.discovery.set_closed(self.homes.closed());
         }
         if (has_news || self.containers.endpoints.has_edits()) && self.config.is_rule_enabled(Rule::Homes) {
-            let closed = self.containers.endpoints.ids(|record| self.homes.closes(record));
+            let closed = self.containers.closed(&self.homes);
             self.endpoints(now).set_closed(&closed);
         }
     }
@@ -42,7 +42,7 @@ impl Peer {
 
     pub(super) fn derive_fence(&mut self) {
         if self.config.is_rule_enabled(Rule::Homes) {
-            self.kernel.desired.fence.set(self.homes.fence(&self.containers));
+            self.kernel.desired.fence.set(self.containers.fence(&self.homes));
         }
     }
 }

@@ -5,12 +5,11 @@
 //!   gossip ──────────────▶ the others' claims ──┘
 //! ```
 //!
-//! `claim` has the rule that picks the homes, `records` spreads the claims, and `fence` closes the copies.
+//! `claim` has the rule that picks the homes, and `records` spreads the claims. `containers::fence` closes the copies.
 //!
 //! Invariant: a claim outlasts its containers and its host. Only a take or the removal of its storage ends a home.
 
 mod claim;
-mod fence;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +20,7 @@ use weft_api::compose::Hosts;
 use weft_api::home::{self as api, CopiesReport, DataCopy, LocalCopy};
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_rules::policy::{Labels, namespace};
-use weft_wire::PeerName;
+use weft_wire::{MacAddr, PeerName};
 
 use self::claim::{Claim, Claims, State, Take};
 use self::records::{Published, Record, ServiceId, Table};
@@ -61,7 +60,7 @@ pub struct SavedHomes {
 
 /// The way in which a local copy is kept from clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Access {
+pub(crate) enum Access {
     /// The copy may be the home, and accepts connections once that is certain.
     Held,
     /// The copy is not the home.
@@ -263,17 +262,24 @@ impl Homes {
 
     /// Returns whether this host has a copy of a service, and knows whether that is the home.
     pub(crate) fn has_copy(&self, project: &str, service: &str) -> bool {
-        let is_held = self.withheld(Access::Held).any(|copy| copy.is_of(project, service));
+        let is_held =
+            self.withheld.iter().any(|(copy, access)| *access == Access::Held && copy.is_of(project, service));
         !is_held && self.copies().any(|copy| copy.is_of(project, service))
+    }
+
+    /// Returns the local copies that get no clients.
+    pub(crate) fn withheld(&self) -> &[(LocalCopy, Access)] {
+        &self.withheld
     }
 
     /// Returns the local copies that are not the homes of their services.
     pub(crate) fn closed(&self) -> impl Iterator<Item = &LocalCopy> {
-        self.withheld(Access::Closed)
+        self.withheld.iter().filter(|(_, access)| *access == Access::Closed).map(|(copy, _)| copy)
     }
 
-    fn withheld(&self, access: Access) -> impl Iterator<Item = &LocalCopy> {
-        self.withheld.iter().filter(move |(_, own)| *own == access).map(|(copy, _)| copy)
+    /// Returns the MACs of all containers that ran at Docker's last report.
+    pub(crate) fn macs(&self) -> impl Iterator<Item = &MacAddr> {
+        self.report.iter().flat_map(|report| &report.macs)
     }
 
     /// Returns the data of all hosts, sorted by project, service and host.

@@ -1,38 +1,39 @@
 //! Finds the containers of the copies that get no clients, and builds the fence around them.
 
-use weft_api::Cidr;
 use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL};
 use weft_api::home::LocalCopy;
+use weft_api::{Cidr, ContainerId};
 use weft_rules::Fence;
 
-use super::{Access, Homes};
-use crate::containers::Containers;
+use super::Containers;
 use crate::endpoints::Endpoint;
+use crate::homes::{Access, Homes};
 
-impl Homes {
-    /// Returns whether a local container belongs to a closed copy.
-    pub(crate) fn closes(&self, record: &Endpoint) -> bool {
-        self.withheld(Access::Closed).any(|copy| belongs_to(record, copy))
+impl Containers {
+    /// Returns the local containers that belong to closed copies.
+    pub(crate) fn closed(&self, homes: &Homes) -> Vec<ContainerId> {
+        self.endpoints.ids(|record| homes.closed().any(|copy| belongs_to(record, copy)))
     }
 
     /// Builds the fence, which is empty unless a copy is closed or held.
-    pub(crate) fn fence(&self, containers: &Containers) -> Fence {
+    pub(crate) fn fence(&self, homes: &Homes) -> Fence {
         let mut fence = Fence::default();
-        if self.withheld.is_empty() {
+        if homes.withheld().is_empty() {
             return fence;
         }
-        let described = containers.endpoints.iter().filter(|record| !record.labels.are_awaited());
+        let described = self.endpoints.iter().filter(|record| !record.labels.are_awaited());
         fence.open.extend(described.flat_map(|record| &record.interfaces).map(|interface| interface.mac));
-        fence.open.extend(self.report.iter().flat_map(|report| &report.macs));
+        fence.open.extend(homes.macs());
 
-        for (copy, access) in self.withheld.iter() {
+        for (copy, access) in homes.withheld() {
             let mut macs = copy.macs.clone();
             fence.subnets.extend(&copy.subnets);
             // Docker lists neither an interface that weft has added, nor that on its own gateway bridge.
-            let records = containers.endpoints.iter().filter(|record| belongs_to(record, copy));
+            let records = self.endpoints.iter().filter(|record| belongs_to(record, copy));
             for interface in records.flat_map(|record| &record.interfaces) {
                 macs.insert(interface.mac);
-                let others = containers.other_links(interface).map(|link| link.address.addr());
+                let others =
+                    self.other_links.get(&interface.port).into_iter().flatten().map(|link| link.address.addr());
                 let mut addresses = Vec::from_iter(interface.addresses.iter().copied().chain(others));
                 addresses.retain(|addr| !copy.subnets.iter().any(|subnet| subnet.contains(*addr)));
                 fence.subnets.extend(addresses.into_iter().map(|addr| Cidr::of(addr, u8::MAX)));
