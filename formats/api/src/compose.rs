@@ -72,6 +72,8 @@ pub struct ComposeService {
     pub containers: BTreeMap<String, State>,
     /// The hosts of the service according to this host's files; `None` if it is not placed.
     pub placed_on: Option<Hosts>,
+    /// True if the containers can write to storage of their host. The router fills this in.
+    pub has_data: bool,
     /// True if the service is newer than the placement, which neither gives it hosts nor leaves it without.
     #[serde(skip_serializing_if = "Not::not")]
     pub is_new: bool,
@@ -87,9 +89,8 @@ pub struct ComposeService {
     /// True if the project's folder has weft's files, but not the lines that make Compose load them.
     #[serde(skip_serializing_if = "Not::not")]
     pub lacks_hook: bool,
-    /// True if the containers can write to storage of their host. The router fills in this field and the following ones.
-    pub has_data: bool,
-    /// True if the containers get no clients, because the host is not the service's home.
+    /// True if the containers get no clients, because the host is not the service's home. The router fills in this
+    /// field and the following ones.
     #[serde(skip_serializing_if = "Not::not")]
     pub is_closed: bool,
     /// The nickname of the host.
