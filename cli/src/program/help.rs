@@ -7,18 +7,15 @@ use clap::Command;
 /// The headings of the help, each with the commands that are listed under it.
 const HEADINGS: [(&str, &[&str]); 4] = [
     ("Get started", &["launch", "connect", "invite", "join", "status", "restart", "stop", "uninstall"]),
-    ("Containers", &["ps", "setup", "attach", "detach", "env"]),
+    ("Containers", &["ps", "setup", "project", "attach", "detach"]),
     (
         "Manage",
-        &[
-            "project", "host", "network", "dns", "service", "policy", "gateway", "apply", "export", "admin",
-            "settings", "reset",
-        ],
+        &["host", "network", "dns", "service", "policy", "gateway", "apply", "export", "admin", "settings", "reset"],
     ),
     ("Diagnose", &["check", "events", "trace", "debug"]),
 ];
 /// The other commands that are not hidden, which share one line.
-const MORE: [&str; 6] = ["password", "migrate", "probe", "lab", "completion", "version"];
+const MORE: [&str; 7] = ["env", "password", "migrate", "probe", "lab", "completion", "version"];
 
 /// An extension of [`Command`], so that the `#[command]` attribute can apply the grouped help layout.
 pub(crate) trait Headings {

@@ -162,7 +162,7 @@ mod tests {
 
     /// Returns the services that a host's file scales to 0.
     fn left_out(text: &str) -> Vec<&str> {
-        let lines = text.lines().filter(|line| line.contains(r#""scale":"#));
+        let lines = text.lines().filter(|line| line.contains(r#""replicas":"#));
         lines.map(|line| line.split_once(':').unwrap().0).collect()
     }
 }

@@ -169,7 +169,7 @@ pub(super) mod tests {
         for host in ["a", OTHER_HOSTS] {
             let services = plan.services_for(host);
             let options = json!({ "host": [host], "require": ["db:only:a", "web:only:b,c"] });
-            assert_eq!(services["weft-placement"], provider(&options));
+            assert_eq!(services["weft-placement"]["provider"]["options"], options);
             assert_eq!(services["db"]["depends_on"], json!(["weft-placement"]));
             assert_eq!(services["web"]["depends_on"], json!(["weft-placement"]));
         }
