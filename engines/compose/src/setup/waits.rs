@@ -23,7 +23,7 @@ pub(super) struct Waits<'a> {
     placement: &'a Placement,
     /// The conditions that a provider ensures.
     pub(super) kept: Vec<Need<'a>>,
-    /// The dependencies that will not wait, because they would close a circle. The required ones come first.
+    /// The dependencies that will not wait, because they would close a circle.
     dropped: Vec<Need<'a>>,
 }
 
@@ -34,6 +34,8 @@ pub(super) struct Need<'a> {
     pub(super) service: &'a str,
     pub(super) wait: Wait,
     pub(super) is_required: bool,
+    /// True if the file says `required: false`.
+    is_optional: bool,
 }
 
 impl<'a> Waits<'a> {
@@ -42,10 +44,14 @@ impl<'a> Waits<'a> {
         // In a circle, a wait for a database is worth more than one for the services on top of it.
         needs.sort_by_cached_key(|need| (!need.is_required, project.dependencies_of(&need.wait.service).len()));
         let mut waits = Self { project, placement, kept: Vec::new(), dropped: Vec::new() };
-        for need in needs {
-            if waits.way_back(&need).is_empty() {
+        for mut need in needs {
+            let way_back = waits.way_back(&need);
+            if way_back.is_empty() {
                 waits.kept.push(need);
             } else {
+                // The dependency would not even start until the service that needs it is healthy or done.
+                let is_held_back = way_back.iter().any(|kept| kept.is_required && kept.wait.service == need.service);
+                need.is_required |= is_held_back && !need.is_optional;
                 waits.dropped.push(need);
             }
         }
@@ -157,9 +163,10 @@ fn needs_on<'a>(project: &'a Project, placement: &Placement, host: &'a str) -> V
             if let Some(hosts) = placement.hosts_of(other).filter(|hosts| !hosts.contains(host)) {
                 let condition = condition_of(dependency);
                 // On one host too, a dependency that only has to start may fail at once without harm.
-                let is_required = condition != Condition::Started && dependency.required != Some(false);
+                let is_optional = dependency.required == Some(false);
+                let is_required = condition != Condition::Started && !is_optional;
                 let wait = Wait { service: other.clone(), condition, hosts: hosts.clone() };
-                needs.push(Need { host, service: name, wait, is_required });
+                needs.push(Need { host, service: name, wait, is_required, is_optional });
             }
         }
     }
