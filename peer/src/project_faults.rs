@@ -17,9 +17,8 @@ use weft_api::monitoring::{Subject, SubjectKind};
 #[allow(missing_docs, reason = "the texts describe the variants and their fields")]
 pub enum ProjectFault {
     #[error(
-        "the service {service} of the Compose project {project} gets no clients on {host}, because {}: {remedy}; if the data on {host} is the right one, run `weft project take {service}` there",
-        if homes.is_empty() { "clients have had other data, which was removed".to_owned() } else { format!("its home is {homes}") },
-        remedy = if homes.is_empty() { format!("remove its container and volumes on {host}") } else { format!("run `docker compose rm -sf {service}` on {host}, and give it the files of `weft setup compose --place {service}={homes}`") }
+        "the service {service} of the Compose project {project} gets no clients on {host}, because {}",
+        why_closed(service, host, homes)
     )]
     NotAtHome { project: String, service: String, host: String, homes: String },
     #[error(
@@ -46,7 +45,7 @@ pub enum ProjectFault {
     #[error(
         "the service {service} of the Compose project {project} runs on {host}, but is placed on {placed_on}: {}",
         if *is_home {
-            format!("its data is there, so run `weft setup compose --place {service}={host}`, or copy the data and run `weft project take {service}` on {placed_on}")
+            format!("it has data there, so add {host} to its placement, or copy what you need and run `weft project take {service}` on {placed_on}")
         } else {
             format!("`docker compose up -d` on {host} removes its containers")
         }
@@ -115,6 +114,24 @@ fn not_at_home(closed: &ComposeService, copies: &[DataCopy]) -> ProjectFault {
     let homes = copies.iter().filter(|copy| copy.is_of(&project, &service) && copy.role == Role::Home);
     let homes = listed(homes.map(|copy| copy.host.as_str()));
     ProjectFault::NotAtHome { project, service, host, homes }
+}
+
+/// Says why a copy on a host is closed, and what to do.
+fn why_closed(service: &str, host: &str, homes: &str) -> String {
+    let take = format!("`weft project take {service}`");
+    if homes.is_empty() {
+        format!(
+            "its clients have had other data: if the data on {host} is the right one, run {take} there, or else remove its container and volumes"
+        )
+    } else if homes == host {
+        format!(
+            "its home is a former host of that name: if this one has the right data, as after a reset, run {take} there"
+        )
+    } else {
+        format!(
+            "its home is {homes}: run `docker compose rm -sf {service}` on {host}, and give it the files of `weft setup compose --place {service}={homes}`; if the data on {host} is the right one, run {take} there; if each host is to have data of its own, such as logs, place it on both"
+        )
+    }
 }
 
 /// What runs of one project.

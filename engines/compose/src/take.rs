@@ -68,6 +68,8 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
     let take = Take { project: project.clone(), service: service.clone(), placed_on: placed_on.clone() };
     caller.client.take_home(&take).await?;
 
+    let is_namesake = |copy: &DataCopy| !copy.is_local && copy.host.eq_ignore_ascii_case(&here);
+    let has_namesake = before.iter().any(|copy| copy.role == Role::Home && is_namesake(copy));
     match data {
         Data::Current | Data::Copied => {}
         Data::Uncertain => caller.output.note(&format!(
@@ -78,13 +80,18 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
             "{service} gets no data: {} on this host is empty or missing, so restore the data before clients write",
             joined(&empty, " and ")
         )),
+        Data::Older if has_namesake => caller.output.note(&format!(
+            "{service} gets {}: that is the data of the former {here} if this is the same machine, and otherwise older",
+            joined(&storage, " and ")
+        )),
         Data::Older => caller.output.note(&format!(
             "{service} gets older data: {} here lacks what clients have written elsewhere, unless you have replaced its files",
             joined(&storage, " and ")
         )),
     }
     let after = copies(caller, &project, service).await?;
-    let left = before.iter().filter(|copy| copy.role == Role::Home && !copy.is_local);
+    let left =
+        before.iter().filter(|copy| copy.role == Role::Home && !copy.is_local && !is_namesake(copy) && !copy.is_plain);
     let left = Vec::from_iter(left.filter(|copy| !after.contains(copy)).map(|copy| &copy.host));
     if !left.is_empty() {
         caller.output.note(&format!("the data on {} stays there, and gets no more clients", joined(&left, " and ")));

@@ -71,18 +71,25 @@ fn objection(Wait { service, hosts, .. }: &Wait, here: &str, copies: &[DataCopy]
     }
     let take = format!("`weft project take {service}`");
     if homes.iter().any(|home| !home.is_on(hosts)) {
+        let kept = homes.iter().find(|home| home.is_on(hosts));
         let homes = joined(homes.iter().map(|home| &home.host), ",");
+        let keep = format!("`weft setup compose --place {service}={homes}`");
+        let remedy = match kept {
+            Some(kept) => {
+                format!("to go on without the data of the others, run {take} on {}, or keep all with {keep}", kept.host)
+            }
+            None => format!("keep it there with {keep}, or copy its data and run {take} on {}", joined(hosts, " or ")),
+        };
         return Some(format!(
-            "{service} has its data on {homes}, but these files place it on {}: keep it there with `weft setup compose --place {service}={homes}`, or copy its data and run {take} on {}",
-            joined(hosts, ","),
-            joined(hosts, " or "),
+            "{service} has its data on {homes}, but these files place it on {}: {remedy}",
+            joined(hosts, ",")
         ));
     }
     if own == Some(Role::Home) {
         None
     } else if homes.iter().any(|home| home.host.eq_ignore_ascii_case(here)) {
         Some(format!(
-            "{service} has its data on another host that is called {here}: rename one of them, or if this host replaces that one, restore the data and run {take} here"
+            "{service} has its data on a host of the same name: if that is this machine before a reset, or you have restored the data here, run {take}; otherwise rename one of the hosts"
         ))
     } else if own == Some(Role::Former) || own.is_some() && homes.is_empty() {
         Some(format!(
@@ -104,12 +111,13 @@ mod tests {
             ("here", &[][..], ""),
             ("b", &[("here", Home)], "has its data on a, but"),
             ("here", &[("here", Home), ("b", Former)], ""),
+            ("here", &[("here", Home), ("b", Home)], "to go on without the data of the others"),
             ("here", &[("b", Home)], "has its data on b, but"),
             ("c", &[("b", Home), ("here", Second)], ""),
             ("here,b", &[("b", Home), ("here", Second)], ""),
             ("here,b", &[("b", Home), ("here", Former)], "not what its clients have had"),
             ("here", &[("here", Second)], "not what its clients have had"),
-            ("here", &[("namesake", Home)], "another host that is called a"),
+            ("here", &[("namesake", Home)], "a host of the same name"),
         ] {
             let copies = copies.iter().map(|(host, role)| {
                 let mut copy = DataCopy::default();
