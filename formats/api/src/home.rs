@@ -35,7 +35,7 @@ impl fmt::Display for Storage {
 pub struct CopiesReport {
     /// The services with data that have containers here.
     pub copies: Vec<LocalCopy>,
-    /// The MACs of all running containers, if there are any copies.
+    /// The MACs of all running containers, if there are copies that can be closed.
     pub macs: BTreeSet<MacAddr>,
     /// The storage of this host's recorded copies that no longer exists.
     pub removed: BTreeSet<Storage>,
@@ -55,9 +55,11 @@ pub struct LocalCopy {
     pub placed_on: Hosts,
     /// The storage that the containers can write to, and that no other host sees.
     pub storage: BTreeSet<Storage>,
+    /// True if the project runs on Docker alone, and may be a separate one of the same name. Such a copy is never closed.
+    pub is_plain: bool,
     /// True if one of the containers has ever been started.
     pub has_run: bool,
-    /// True if one of the containers runs.
+    /// True if one of the containers runs. A plain copy leaves this field and the following ones out.
     pub is_running: bool,
     /// The subnets of the containers' networks.
     pub subnets: BTreeSet<Cidr>,
@@ -89,6 +91,8 @@ pub struct DataCopy {
     pub storage: BTreeSet<Storage>,
     /// True if a container has run on that storage.
     pub has_run: bool,
+    /// True if the project has last run there on Docker alone, so that the copy is not closed whatever its role.
+    pub is_plain: bool,
     /// True if the host is the one that answers.
     pub is_local: bool,
     /// True if the host has a scope, so that its word must not hold up other hosts.

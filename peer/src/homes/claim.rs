@@ -24,6 +24,8 @@ pub(super) struct Claim {
     pub(super) is_inherited: bool,
     /// True if a container has run on the storage.
     pub(super) has_run: bool,
+    /// True if the project runs on Docker alone.
+    pub(super) is_plain: bool,
     /// The other hosts on which the host's files place the service.
     pub(super) beside: BTreeSet<PeerName>,
     pub(super) nickname: String,

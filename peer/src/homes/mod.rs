@@ -17,13 +17,13 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft_api::compose::Hosts;
-use weft_api::home::{self as api, CopiesReport, DataCopy, LocalCopy};
+use weft_api::home::{self as api, CopiesReport, DataCopy, LocalCopy, Role};
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_rules::policy::{Labels, namespace};
 use weft_wire::{MacAddr, PeerName};
 
 use self::claim::{Claim, Claims, State, Take};
-use self::records::{Published, Record, ServiceId, Table};
+use self::records::{MAX_CLAIMS_OF_HOST, Published, Record, ServiceId, Table};
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::{Failure, Now};
@@ -31,8 +31,6 @@ use crate::{Failure, Now};
 /// The time for which a new home accepts no connection, so that a rival's claim arrives first, or the former home
 /// closes. It is twice the time that gossip takes.
 const SETTLING_TIME: Duration = Duration::from_millis(600);
-/// The most copies that count of this host: more than it has containers.
-const MAX_COPIES: usize = 1024;
 
 /// The claims of all hosts, and this host's copies.
 #[derive(Debug, Default)]
@@ -112,7 +110,7 @@ impl Homes {
 
     /// Replaces Docker's report.
     pub(crate) fn set_report(&mut self, mut report: CopiesReport) {
-        report.copies.truncate(MAX_COPIES);
+        report.copies.truncate(MAX_CLAIMS_OF_HOST);
         self.report.update(Some(report));
     }
 
@@ -184,14 +182,15 @@ impl Homes {
             self.copies().filter_map(|copy| Some((id_of(copy, mesh)?, copy.clone()))).collect();
         if knows_others && self.report.is_some() {
             for (id, copy) in &copies {
-                if table.get(id).is_some_and(|claims| claims.of(us).is_some()) {
+                if table.get(id).is_some_and(|claims| claims.of(us).is_some()) || copy.is_plain && is_full(&table, us) {
                     continue;
                 }
-                let mut unclaimed = hosts_running(&id.project, &id.service);
-                unclaimed
+                let mut rivals = hosts_running(&id.project, &id.service);
+                rivals
                     .retain(|host| *host != us && mesh.scopes().of(*host).is_none() && !has_claimed(&table, id, *host));
+                rivals.extend(other_homes_of_storage(&table, id, copy, us));
                 let is_inherited = self.is_inheriting && copy.is_running;
-                claim(table.entry(id.clone()).or_default(), copy, is_inherited, &unclaimed, mesh, now);
+                claim(table.entry(id.clone()).or_default(), copy, is_inherited, &rivals, mesh, now);
                 if !is_inherited {
                     self.settle(id.clone(), mesh, now);
                 }
@@ -202,7 +201,7 @@ impl Homes {
             self.revise(claims, copies.get(id), mesh, now);
         }
 
-        let withheld = copies.into_iter().filter_map(|(id, copy)| {
+        let withheld = copies.into_iter().filter(|(_, copy)| !copy.is_plain).filter_map(|(id, copy)| {
             let access = match table.get(&id).filter(|claims| claims.of(us).is_some()) {
                 Some(claims) if !claims.homes().contains(&us) => Access::Closed,
                 Some(_) if self.settling.contains_key(&id) => Access::Held,
@@ -226,6 +225,7 @@ impl Homes {
         if let Some(copy) = copy {
             claim.storage.clone_from(&copy.storage);
             claim.has_run |= copy.has_run;
+            claim.is_plain = copy.is_plain;
             // Files that no longer name a fellow take the home from nobody.
             if claim.state == State::Refused {
                 claim.beside.clear();
@@ -294,6 +294,7 @@ impl Homes {
                 copy.role = role;
                 copy.storage.clone_from(&claim.storage);
                 copy.has_run = claim.has_run;
+                copy.is_plain = claim.is_plain;
                 copy.is_local = host == mesh.name();
                 copy.scoped = mesh.scopes().scoped.contains_key(&host);
                 all.push(copy);
@@ -304,14 +305,29 @@ impl Homes {
     }
 }
 
-/// Makes this host's claim for a new copy. The `unclaimed` hosts run a copy without a claim, as those of an earlier
-/// release do, and will inherit a home.
-fn claim(claims: &mut Claims, copy: &LocalCopy, is_inherited: bool, unclaimed: &[PeerName], mesh: &Mesh, now: Now) {
+/// Makes this host's claim for a new copy. The `rivals` have the data without a claim to this service: they run an
+/// earlier release, or know the storage by another service.
+fn claim(claims: &mut Claims, copy: &LocalCopy, is_inherited: bool, rivals: &[PeerName], mesh: &Mesh, now: Now) {
     let time = claims.next_time(now);
     let beside = fellows(&copy.placed_on, claims, mesh);
-    let is_second = !is_inherited && unclaimed.iter().any(|host| !beside.contains(host));
+    let is_second = !is_inherited && rivals.iter().any(|host| !beside.contains(host));
     let state = if is_second { State::Refused } else { State::Standing };
     claims.merge(mesh.name(), &Claim { since: time, changed: time, state, is_inherited, beside, ..Claim::default() });
+}
+
+/// Returns the homes of the project's other services that have some of a copy's storage, as a service has before it is
+/// renamed; none if this host is one of them.
+fn other_homes_of_storage(table: &Table, id: &ServiceId, copy: &LocalCopy, us: PeerName) -> BTreeSet<PeerName> {
+    let siblings = table.iter().filter(|(other, _)| other.project == id.project && other.namespace == id.namespace);
+    let claims = siblings.filter(|(other, _)| *other != id).flat_map(|(_, claims)| claims.with_roles());
+    let sharing = claims.filter(|(_, claim, role)| *role == Role::Home && !claim.storage.is_disjoint(&copy.storage));
+    let homes = BTreeSet::from_iter(sharing.map(|(host, ..)| host));
+    if homes.contains(&us) { BTreeSet::new() } else { homes }
+}
+
+/// Returns whether a host has used up the claims for projects on Docker alone, which leaves as many for all others.
+fn is_full(table: &Table, host: PeerName) -> bool {
+    table.values().filter(|claims| claims.0.contains_key(&host)).count() >= MAX_CLAIMS_OF_HOST / 2
 }
 
 /// Returns whether a host has a claim to a service of this name, in any namespace.

@@ -17,7 +17,7 @@ use crate::mesh::Mesh;
 use crate::time::max_peer_timestamp;
 
 /// The most services that one host can claim: more than it has containers.
-const MAX_CLAIMS_OF_HOST: usize = 1024;
+pub(super) const MAX_CLAIMS_OF_HOST: usize = 1024;
 /// The most claims of other hosts that are kept, so that one peer can publish them all.
 const MAX_CLAIMS: usize = 8192;
 /// The time for which an ended claim is kept, for the hosts that were away and still have it.

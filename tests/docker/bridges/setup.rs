@@ -29,7 +29,7 @@ fn a_project_on_the_driver_fails_the_check_and_moves_only_when_asked_with_its_vo
     bed.on_all(|bed, host| {
         wait_for_weft_network(bed, host);
         let services =
-            format!("web: {{<<: *server, networks: [back]}}, db: {{<<: *server, networks: [back], {labels}}}");
+            format!("web: {{<<: *server, volumes: [], tmpfs: /data, networks: [back]}}, db: {{<<: *server, networks: [back], {labels}}}");
         write(bed, host, "shop", &format!("services: {{{services}}}\nnetworks: {{back: }}"));
     });
     let copy = format!("cp {RECORDED}/single/compose.*.yaml .");

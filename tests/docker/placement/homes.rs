@@ -45,11 +45,14 @@ fn a_second_copy_gets_no_client_on_any_path_until_it_is_taken() {
 }
 
 #[test]
-fn a_copy_that_compose_starts_without_weft_is_closed_but_one_that_ran_before_is_left_alone() {
+fn a_copy_on_docker_alone_is_not_left_behind_and_is_closed_only_once_it_starts_beside_wefts_files() {
     let bed = hosts(2);
     bed.on_all(|bed, host| write(bed, host, "shop", SHOP));
     within(&bed, "node02", "shop", &format!("docker compose up -d; {NAME_THE_VOLUME}; sleep 1"));
-    within(&bed, "node01", "shop", "weft setup compose --place db=node01 --place web=node02; docker compose up -d");
+    let setup = "weft setup compose --place db=node01 --place web=node02";
+    let refusal = within(&bed, "node01", "shop", &format!("! {setup}"));
+    assert!(refusal.contains("db has data on node02 from before weft"), "{refusal}");
+    within(&bed, "node01", "shop", &format!("weft project take db; {setup}; docker compose up -d"));
     wait_for_text(&bed, "node02", "weft ps --projects", "running");
 
     bed.sh("node02", &format!("cp -r {}/.weft /run/shop", bed.path("node01", "/run/shop").display()));
@@ -60,6 +63,19 @@ fn a_copy_that_compose_starts_without_weft_is_closed_but_one_that_ran_before_is_
     within(&bed, "node02", "shop", "docker compose up -d --force-recreate db");
     bed.sh("node02", "! docker exec shop-web-1 timeout 2 wget -qO- db && ! curl -sm2 127.0.0.1:5432");
     wait_for_text(&bed, "node01", "weft check", "gets no clients on node02");
+}
+
+#[test]
+fn a_renamed_service_keeps_the_home_of_its_volume() {
+    let bed = hosts(2);
+    bed.on_all(|bed, host| write(bed, host, "shop", SHOP));
+    bed.on_all(|bed, host| drop(within(bed, host, "shop", "weft setup compose")));
+    within(&bed, "node01", "shop", &format!("docker compose up -d; {NAME_THE_VOLUME}"));
+    for host in ["node02", "node01"] {
+        within(&bed, host, "shop", "sed -i 's/^  db:/  pg:/' compose.yaml; docker compose up -d --remove-orphans");
+    }
+    wait_for_text(&bed, "node02", "docker exec shop-web-1 timeout 2 wget -qO- pg", "node01");
+    wait_for_text(&bed, "node01", "weft check", "pg of the Compose project shop gets no clients on node02");
 }
 
 #[test]

@@ -139,10 +139,8 @@ impl Setup {
             project.name
         );
         // A project that moves from the driver has no record either, but is known to be the one that runs.
-        if !args.moves
-            && !self.folder.record(&project.name).exists()
-            && let Some(text) = files::read(&self.hook.first_file)?
-        {
+        let is_first_setup = !args.moves && !self.folder.record(&project.name).exists();
+        if is_first_setup && let Some(text) = files::read(&self.hook.first_file)? {
             surroundings.check_same_application(&project.name, &text)?;
         }
 
@@ -159,6 +157,10 @@ impl Setup {
         surroundings.check_host_names(&placement)?;
         let plan = Plan::new(&project, &placement);
         plan.waits.check_required()?;
+        surroundings.homes.check_plain(&placement)?;
+        if is_first_setup && surroundings.has_router() {
+            surroundings.homes.check_unrecorded(&plan, &surroundings.nickname.to_lowercase(), &surroundings.volumes)?;
+        }
         self.write_fallback(caller, &project, &surroundings)?;
         self.put_on_bridges(caller, &project, &surroundings)?;
         notes.extend(surroundings.describe_unknown_hosts(&placement));

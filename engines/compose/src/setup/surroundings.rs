@@ -37,6 +37,8 @@ pub(super) struct Surroundings {
     /// What those hosts have of the project's services.
     pub(super) services: Vec<ComposeService>,
     pub(super) homes: Homes,
+    /// The project's volumes that exist on this host alone, by their names in its file.
+    pub(super) volumes: BTreeSet<String>,
     /// The project's volumes and folders that this host has on network storage, in the form of `Placement::shared`.
     pub(super) shared: BTreeSet<String>,
 }
@@ -80,14 +82,14 @@ impl Surroundings {
             }
         }
         for (key, volume) in project.volumes.iter().filter(|(_, volume)| volume.is_local()) {
-            if docker.volume(&volume.name).await?.is_some_and(|existing| existing.is_shared()) {
-                found.shared.insert(key.clone());
+            if let Some(existing) = docker.volume(&volume.name).await? {
+                if existing.is_shared() { &mut found.shared } else { &mut found.volumes }.insert(key.clone());
             }
         }
         Ok(found)
     }
 
-    const fn has_router(&self) -> bool {
+    pub(super) const fn has_router(&self) -> bool {
         self.mtu.is_some()
     }
 

@@ -44,7 +44,7 @@ struct Facts {
     containers: Arc<Vec<ListedContainer>>,
     /// The networks by name, once a container with storage has needed them.
     networks: Arc<BTreeMap<String, Network>>,
-    /// The volumes that containers of Compose write to, by name.
+    /// The volumes that containers of Compose write to or have written to, by name.
     volumes: BTreeMap<String, Arc<Volume>>,
 }
 
@@ -67,11 +67,11 @@ pub(super) async fn report_forever(
         let mut has_copies = false;
         match report(router, docker, &host, &mut facts, listing).await {
             Ok(mut own) => {
-                has_copies = !own.is_empty();
+                has_copies = own.iter().any(|copy| !copy.is_plain);
                 if let Err(error) = ComposeFolder::beside(router.socket()).set_homes(&facts.homes(&own)) {
                     debug!(%error, "Compose is not told of this host's homes");
                 }
-                own.retain(|copy| copy.role != Role::Home);
+                own.retain(|copy| copy.role != Role::Home && !copy.is_plain);
                 on_closed(own);
             }
             Err(error) => {
@@ -98,24 +98,17 @@ async fn report(
     listing: Option<Listing>,
 ) -> anyhow::Result<Vec<DataCopy>> {
     facts.refresh(docker, listing).await?;
-    let recorded = router.copies().await?;
-    let unused = Vec::from_iter(
-        recorded.iter().filter(|copy| copy.is_local).flat_map(|copy| &copy.storage).filter(|one| !facts.uses(one)),
-    );
+    let recorded = router.copies().await?.into_iter().filter(|copy| copy.is_local);
     let mut report = CopiesReport::default();
-    for storage in unused {
-        let is_removed = match storage {
-            Storage::Volume(name) => docker.volume(name).await?.is_none(),
-            Storage::Folder(path) => host.lacks(path),
-        };
-        if is_removed {
-            report.removed.insert(storage.clone());
+    for storage in recorded.flat_map(|copy| copy.storage) {
+        if !facts.uses(&storage) && facts.lacks(&storage, docker, host).await? {
+            report.removed.insert(storage);
         }
     }
     let known = facts.clone();
     let files = host.clone();
-    report.copies = spawn_blocking(move || known.copies(&recorded, &files)).await?;
-    if !report.copies.is_empty() {
+    report.copies = spawn_blocking(move || known.copies(&files)).await?;
+    if report.copies.iter().any(|copy| !copy.is_plain) {
         report.macs = facts.containers.iter().flat_map(macs_of).collect();
     }
     router.report_copies(&report).await?;
@@ -144,11 +137,8 @@ impl Facts {
             self.networks = Arc::new(networks.into_iter().map(|network| (network.name.clone(), network)).collect());
         }
         for storage in written {
-            if let Storage::Volume(name) = storage
-                && !self.volumes.contains_key(&name)
-                && let Some(volume) = docker.volume(&name).await?
-            {
-                self.volumes.insert(name, Arc::new(volume));
+            if let Storage::Volume(name) = storage {
+                self.find_volume(&name, docker).await?;
             }
         }
         Ok(())
@@ -173,8 +163,27 @@ impl Facts {
         self.replicas().any(|(_, replica)| replica.written.contains(storage))
     }
 
-    /// Describes the copies of all projects that are on weft, or whose folders have its files.
-    fn copies(&self, recorded: &[DataCopy], host: &HostFiles) -> Vec<LocalCopy> {
+    /// Returns whether storage is known not to exist.
+    async fn lacks(&mut self, storage: &Storage, docker: &Docker, host: &HostFiles) -> Result<bool, DockerError> {
+        Ok(match storage {
+            Storage::Folder(path) => host.lacks(path),
+            // A volume that has been seen stays until Docker announces a removal.
+            Storage::Volume(name) => !self.find_volume(name, docker).await?,
+        })
+    }
+
+    /// Asks Docker about a volume unless that is known; returns whether it exists.
+    async fn find_volume(&mut self, name: &str, docker: &Docker) -> Result<bool, DockerError> {
+        if !self.volumes.contains_key(name)
+            && let Some(volume) = docker.volume(name).await?
+        {
+            self.volumes.insert(name.to_owned(), Arc::new(volume));
+        }
+        Ok(self.volumes.contains_key(name))
+    }
+
+    /// Describes the copies of all projects. Those on Docker alone count too, since they may be about to move to weft.
+    fn copies(&self, host: &HostFiles) -> Vec<LocalCopy> {
         let writers = self.replicas().filter(|(_, replica)| !replica.written.is_empty());
         let projects = BTreeSet::from_iter(writers.map(|(_, replica)| &replica.project));
         let mut copies = Vec::new();
@@ -187,33 +196,39 @@ impl Facts {
             let services = BTreeSet::from_iter(members.iter().map(|(_, replica)| &replica.service));
             for service in services {
                 let own = Vec::from_iter(members.iter().copied().filter(|(_, replica)| replica.service == *service));
-                let known = Vec::from_iter(recorded.iter().filter(|copy| copy.is_of(project, service)));
-                // A project that ran before weft's files arrived may be a separate one. So it competes with another
-                // host's copy only once Compose has created it again.
-                let has_rival = !known.is_empty() && !known.iter().any(|copy| copy.is_local);
+                // A project that ran before weft's files arrived may be a separate one, until Compose creates it again.
                 let is_newer_than = |time| own.iter().any(|(_, replica)| replica.created >= time);
-                if is_on_weft || checkout.set_up_at.is_some_and(|time| !has_rival || is_newer_than(time)) {
-                    copies.extend(self.copy(&own, &checkout, host));
-                }
+                let is_plain = !is_on_weft && !checkout.set_up_at.is_some_and(is_newer_than);
+                copies.extend(self.copy(&own, is_plain, &checkout, host));
             }
         }
         copies
     }
 
     /// Describes the containers of one service; `None` if they have no data of this host alone.
-    fn copy(&self, own: &[(&ListedContainer, &Replica)], checkout: &Checkout, host: &HostFiles) -> Option<LocalCopy> {
+    fn copy(
+        &self,
+        own: &[(&ListedContainer, &Replica)],
+        is_plain: bool,
+        checkout: &Checkout,
+        host: &HostFiles,
+    ) -> Option<LocalCopy> {
         let (_, newest) = own.iter().max_by_key(|(_, replica)| replica.created)?;
         let mut copy = LocalCopy {
             project: newest.project.clone(),
             service: newest.service.clone(),
             namespace: newest.namespace.clone(),
             placed_on: checkout.placement.hosts_of(&newest.service).cloned().unwrap_or_default(),
+            is_plain,
             ..LocalCopy::default()
         };
         for (container, replica) in own {
             let written = replica.written.iter().filter(|storage| self.is_local_data(storage, checkout, host));
             copy.storage.extend(written.cloned());
             copy.has_run |= replica.state != State::Created;
+            if is_plain {
+                continue;
+            }
             copy.is_running |= container.running;
             let holder = self.holder_of_network(container);
             copy.subnets.extend(self.networks_of(holder).flat_map(Network::subnets));
