@@ -103,6 +103,7 @@ fn diagnosis(reason: &Reason) -> Diagnosis {
         | Reason::Abandoned
         | Reason::UnknownTicket
         | Reason::TrustedSubnetsChanged
+        | Reason::BehindOnNews
         | Reason::KeyExhausted => Code::Closed,
         Reason::Mute(_) => Code::Mute,
         // A refusal over a relay says more than the failure of the direct dial.

@@ -158,6 +158,9 @@ pub enum Reason {
     /// The connection has to agree on its datapath again.
     #[error("recreated: the trusted subnets have changed")]
     TrustedSubnetsChanged,
+    /// The connection was interrupted while there was news that must arrive before any frame.
+    #[error("recreated: frames must wait until the peer has caught up")]
+    BehindOnNews,
     /// The control channel cannot encrypt any more messages.
     #[error("its encryption key has reached its usage limit")]
     KeyExhausted,

@@ -24,6 +24,13 @@ impl Peer {
             services.publish(&self.homes, &mut self.mesh, now.instant);
         }
 
+        // After a short partition frames would pass at once, and the news only at TCP's next retransmission.
+        if steps.unaware_homes.begin(&[self.homes.claim_changes(), self.mesh.changes().forwarding])
+            && self.homes.unaware().any(|host| self.mesh.is_present(host))
+        {
+            self.mesh.router.disconnect_interrupted(now.instant);
+        }
+
         let has_news = steps.closed.begin(&[self.homes.changes()]);
         if has_news {
             self.discovery.set_closed(self.homes.closed());

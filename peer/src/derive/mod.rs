@@ -94,6 +94,7 @@ struct Steps {
     admission: Step,
     networks: Step,
     claims: Step,
+    unaware_homes: Step,
     closed: Step,
     compose_services: Step,
     fence: Step,

@@ -91,6 +91,12 @@ impl Claims {
         })
     }
 
+    /// Returns the hosts that are no homes, and have not said yet that they know it.
+    pub(super) fn unaware(&self) -> impl Iterator<Item = PeerName> {
+        let others = self.with_roles().filter(|(_, claim, role)| *role != Role::Home && claim.state == State::Standing);
+        others.map(|(host, ..)| host)
+    }
+
     /// Returns a host's claim, unless that has ended.
     pub(super) fn of(&self, host: PeerName) -> Option<&Claim> {
         self.0.get(&host).filter(|claim| claim.state != State::Ended)

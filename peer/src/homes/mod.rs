@@ -277,6 +277,11 @@ impl Homes {
         self.withheld.iter().filter(|(_, access)| *access == Access::Closed).map(|(copy, _)| copy)
     }
 
+    /// Returns the hosts that may still serve a copy, because they have not heard of its home.
+    pub(crate) fn unaware(&self) -> impl Iterator<Item = PeerName> {
+        self.table.values().flat_map(Claims::unaware)
+    }
+
     /// Returns the MACs of all containers that ran at Docker's last report.
     pub(crate) fn macs(&self) -> impl Iterator<Item = &MacAddr> {
         self.report.iter().flat_map(|report| &report.macs)

@@ -115,6 +115,8 @@ pub(crate) struct Up {
     pub(crate) we_ready: bool,
     /// True if the neighbour's last `Ready` message said that frames may flow.
     pub(crate) they_ready: bool,
+    /// True if frames have flowed, and no longer do.
+    pub(crate) is_interrupted: bool,
     /// True if the connection may be reported to the caller; for a relayed one, only once datagrams get through.
     pub(crate) announced: bool,
     /// True if gossip publishes the link: once it is established, or [`LINK_PUBLISH_DELAY`] old.
@@ -311,6 +313,7 @@ impl Up {
             synced: false,
             we_ready: false,
             they_ready: false,
+            is_interrupted: false,
             announced: true,
             is_public: false,
             relay_limit: RateLimiter::new(RELAYED_RATE, now),

@@ -205,6 +205,7 @@ impl Router {
         let is_established_now = link.is_established();
         if let Some(up) = link.up_mut() {
             up.is_public |= is_established_now;
+            up.is_interrupted = !is_established_now && (up.is_interrupted || was_established);
         }
         self.links_changed |= was_established != is_established_now;
         match (was_established, is_established_now, link.name()) {

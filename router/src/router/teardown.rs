@@ -178,6 +178,16 @@ impl Router {
         }
     }
 
+    /// Ends the connections on which frames have ceased to flow. Such a connection would carry frames again as soon as
+    /// its path is back, whereas a new one waits until both ends have caught up.
+    pub fn disconnect_interrupted(&mut self, now: Instant) {
+        let interrupted = self.conns.links.iter().filter(|(_, link)| link.up().is_some_and(|up| up.is_interrupted));
+        for conn in Vec::from_iter(interrupted.map(|(conn, _)| *conn)) {
+            self.disconnect(conn, Reason::BehindOnNews, now);
+        }
+        self.finish(now);
+    }
+
     /// Emits [`Event::Refused`], for the caller's log and counters.
     pub(super) fn report_refusal(&mut self, remote: SocketAddr, refusal: Refusal, by_peer: bool) {
         let Refusal { reason, text } = refusal;

@@ -336,6 +336,28 @@ mod tests {
     }
 
     #[test]
+    fn no_connection_outlasts_a_short_partition_to_carry_frames_to_a_former_home() {
+        for (far_side, seconds) in [(3..4, 2), (3..4, 9), (2..4, 2), (2..4, 9)] {
+            let mut story = Story::new(0, Broken::Nothing);
+            story.world.net.tcp_backs_off = true;
+            story.start(3);
+            story.pass(5000);
+            let pairs = (0..far_side.start).flat_map(|near| far_side.clone().map(move |far| (near, far)));
+            story.world.net.cut.extend(pairs.flat_map(|(a, b)| [(a, b), (b, a)]));
+            story.pass(5000);
+            story.take(ADMIN);
+            story.pass(seconds * 1000);
+            assert!(!story.world.frames_pass(1, 3));
+
+            story.world.net.heal();
+            while !story.world.frames_pass(1, 3) {
+                story.world.run_ms(5);
+            }
+            assert!(!story.is_open(3), "{far_side:?} were cut off for {seconds} s after the take");
+        }
+    }
+
+    #[test]
     fn a_home_ends_with_its_volume_and_no_closed_copy_takes_over_by_itself() {
         let mut story = Story::new(0, Broken::Nothing);
         for n in [0, 3] {

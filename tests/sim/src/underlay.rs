@@ -54,6 +54,8 @@ pub(crate) struct Underlay {
     pub(crate) udp_cut: BTreeSet<(usize, usize)>,
     /// The pairs of hosts (from, to) between which dials get no answer.
     pub(crate) dial_cut: BTreeSet<(usize, usize)>,
+    /// True if TCP doubles its pause after each retransmission, so that datagrams pass long before it after a cut.
+    pub(crate) tcp_backs_off: bool,
     pub(crate) wires: Wires,
     /// The open pipes, by the end that writes.
     pub(crate) pipes: BTreeMap<PipeEnd, Pipe>,
@@ -79,6 +81,8 @@ pub(crate) struct Pipe {
     pub(crate) opened: Instant,
     wire: Wire,
     items: VecDeque<(Instant, Item)>,
+    /// The time of the next retransmission, while TCP backs off.
+    paused_until: Option<Instant>,
     closed: bool,
 }
 
@@ -187,7 +191,7 @@ impl World {
     }
 
     fn open_pipe(&mut self, from: PipeEnd, to: PipeEnd, wire: Wire) {
-        let pipe = Pipe { to, opened: self.now, wire, items: VecDeque::new(), closed: false };
+        let pipe = Pipe { to, opened: self.now, wire, items: VecDeque::new(), paused_until: None, closed: false };
         self.net.pipes.insert(from, pipe);
     }
 
@@ -241,7 +245,7 @@ impl World {
             };
             let due = *due;
             let Pipe { to, wire, .. } = *pipe;
-            if due > self.now {
+            if due.max(pipe.paused_until.unwrap_or(due)) > self.now {
                 return;
             }
             if self.peers[to.0].is_powered_off || self.net.cut.contains(&(end.0, to.0)) || !self.net.wires.is_up(wire) {
@@ -249,7 +253,10 @@ impl World {
                     self.net.pipes.remove(&end);
                     self.closed(end, "connection timed out");
                 } else {
-                    self.schedule_in(RETRANSMIT_DELAY, Delivery::Pipe(end));
+                    let retry = self.now + RETRANSMIT_DELAY;
+                    pipe.paused_until = self.net.tcp_backs_off.then(|| retry + (self.now - due));
+                    let retry = pipe.paused_until.unwrap_or(retry);
+                    self.schedule_at(retry, Delivery::Pipe(end));
                 }
                 return;
             }
