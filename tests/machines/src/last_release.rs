@@ -12,7 +12,7 @@ use xtask::in_parallel;
 use xtask::release::{Platform, Program, package};
 use xtask::released::LAST_VERSION;
 
-/// A project with a server for each machine. Its client asks both servers and their service by name, without retries,
+/// A project with a server and a client for each machine. A client asks both servers and their service by name, without retries,
 /// and writes a line for each request to the file `requests`.
 const PROJECT: &str = "cd shop; cat >compose.yaml <<'END'
 x-server: &server
@@ -20,10 +20,12 @@ x-server: &server
   command: busybox httpd -f
   stop_signal: KILL
   labels: { weft.service: app, weft.service.ports: '80' }
+x-client: &client { image: busybox, command: busybox sh /shop/client, stop_signal: KILL, volumes: ['.:/shop'] }
 services:
   h1: *server
   h2: *server
-  client: { image: busybox, command: busybox sh /shop/client, stop_signal: KILL, volumes: ['.:/shop'] }
+  client-h1: *client
+  client-h2: *client
 networks:
   default: { name: weft, external: true }
 END
@@ -32,7 +34,7 @@ while sleep 0.2; do
     for name in h1 h2 app; do timeout 20 wget -qO- $name || echo lost $name; done
 done >>/shop/requests 2>&1
 END
-docker compose up -d $(hostname) client";
+docker compose up -d $(hostname) client-$(hostname)";
 
 /// Runs the scenario on two new machines.
 pub(super) fn run(program: &Path) -> Result<(), String> {
@@ -98,7 +100,9 @@ fn check_router_version(machine: &Machine<'_>, version: &str) -> Result<(), Stri
 }
 
 fn recreate_containers(machines: &[Machine<'_>]) -> Result<(), String> {
-    in_parallel(machines, |machine| machine.sh("cd shop; docker compose up -d --force-recreate $(hostname) client"))?;
+    in_parallel(machines, |machine| {
+        machine.sh("cd shop; docker compose up -d --force-recreate $(hostname) client-$(hostname)")
+    })?;
     wait_until_healthy(machines)
 }
 
