@@ -12,8 +12,8 @@ use xtask::in_parallel;
 use xtask::release::{Platform, Program, package};
 use xtask::released::LAST_VERSION;
 
-/// A project with a server and a client for each machine. A client asks both servers and their service by name, without retries,
-/// and writes a line for each request to the file `requests`.
+/// A project with a server and a client for each machine. A client asks both servers and their service by name, without
+/// retries, and writes a line for each request to the file `requests`.
 const PROJECT: &str = "cd shop; cat >compose.yaml <<'END'
 x-server: &server
   image: busybox
