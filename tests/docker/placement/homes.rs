@@ -30,7 +30,7 @@ fn a_second_copy_gets_no_client_on_any_path_until_it_is_taken() {
 
     // The copy's own host does not hand out its address even while the home has none.
     within(&bed, "node01", "shop", "docker compose stop db");
-    wait_for_text(&bed, "node02", "docker exec shop-web-1 wget -qO- db 2>&1", "bad address");
+    wait_for_text(&bed, "node02", "docker exec shop-web-1 timeout 3 wget -qO- db 2>&1", "bad address");
     within(&bed, "node01", "shop", "docker compose start db");
 
     let said = within(&bed, "node02", "shop", "weft project take db");
