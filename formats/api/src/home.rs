@@ -105,6 +105,11 @@ impl DataCopy {
         self.project == project && self.service == service
     }
 
+    /// Returns whether this copy counts for a project here. The word of a host with a scope counts only on that host.
+    pub fn counts_for(&self, project: &str) -> bool {
+        self.project == project && (self.is_local || !self.scoped)
+    }
+
     /// Returns whether the host is one of these.
     pub fn is_on(&self, hosts: &Hosts) -> bool {
         hosts.contains(&self.host.to_lowercase())

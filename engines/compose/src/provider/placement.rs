@@ -50,7 +50,7 @@ pub(super) async fn check_homes(router: &Client, project: &str, here: &str, plac
     let deadline = Instant::now() + REFUSAL_DELAY;
     loop {
         let mut copies = router.copies().await?;
-        copies.retain(|copy| copy.project == project && (copy.is_local || !copy.scoped));
+        copies.retain(|copy| copy.counts_for(project));
         let objections = Vec::from_iter(placed.iter().filter_map(|wait| objection(wait, here, &copies)));
         if objections.is_empty() {
             return Ok(());

@@ -26,9 +26,9 @@ pub(super) struct Homes {
 }
 
 impl Homes {
-    /// Picks the homes of one project. The word of a host with a scope counts only on that host.
+    /// Picks the homes of one project.
     pub(super) fn of(project: &str, copies: &[DataCopy]) -> Self {
-        let copies = copies.iter().filter(|copy| copy.project == project && (copy.is_local || !copy.scoped));
+        let copies = copies.iter().filter(|copy| copy.counts_for(project));
         let mut found = Self::default();
         for copy in copies.clone() {
             let host = copy.host.to_lowercase();
