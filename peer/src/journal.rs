@@ -105,7 +105,7 @@ impl Journal {
         let last = self.saved.events.values().filter_map(VecDeque::back).map(|event| event.number).max();
         let mut event = Event::default();
         // The clock keeps the numbers growing where a crash has lost the last events.
-        event.number = last.unwrap_or_default().saturating_add(1).max(now.unix.as_millis() as u64);
+        event.number = last.unwrap_or_default().saturating_add(1).max(now.unix_millis());
         event.time = now.unix_seconds();
         event.kind = kind.to_string();
         event.subject = subject.chars().take(MAX_TEXT_LEN).collect();
