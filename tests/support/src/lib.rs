@@ -8,7 +8,7 @@
 //! | [`programs`] | the paths of the program under test, of earlier releases and of tools |
 //! | [`api_server`], [`api_objects`] | a stand-in for the API server of Kubernetes |
 //! | [`iptables`] | an `iptables` that is slow or fails |
-//! | [`policy_cases`] | network policies with their expected verdicts |
+//! | [`policy_cases`], [`policy_model`] | network policies with their expected verdicts, and a plain model of their meaning |
 //!
 //! Nothing here skips a test: whatever is missing is a panic. `cargo xtask test` decides which tests can run.
 #![forbid(unsafe_code)]
@@ -22,6 +22,7 @@ mod helper;
 pub mod iptables;
 pub mod lab;
 pub mod policy_cases;
+pub mod policy_model;
 pub mod programs;
 pub mod tasks;
 mod wait;

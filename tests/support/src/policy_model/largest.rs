@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use support::tasks::probes::PORTS;
+use crate::tasks::probes::PORTS;
 
 use super::{Cidr, Peer, Policy, Port, Rule, Selector};
 
@@ -10,7 +10,7 @@ impl Policy {
     /// Returns the largest policy of each shape that `is_accepted` accepts. Two allow all addresses of a family but
     /// `excepted`, and the third admits only `excepted`. That address comes last in each list, so a truncated list
     /// shows.
-    pub(in super::super) fn largest(excepted: [IpAddr; 2], is_accepted: impl Fn(&Self) -> bool) -> Vec<Self> {
+    pub fn largest(excepted: [IpAddr; 2], is_accepted: impl Fn(&Self) -> bool) -> Vec<Self> {
         let shapes: [fn([IpAddr; 2], u16) -> Rule; 3] = [many_ipv4_exceptions, many_ipv6_exceptions, many_pairs];
         let mut largest = Vec::new();
         for (shape, direction) in shapes.into_iter().zip([super::INGRESS, super::EGRESS, super::INGRESS]) {

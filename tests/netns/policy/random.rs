@@ -1,4 +1,4 @@
-//! Random policies, labels and changes to them, against a plain [`model`] of what they mean.
+//! Random policies, labels and changes to them, against a plain [model](support::policy_model) of what they mean.
 //!
 //! ```text
 //!   c1 c2 c3 ── host1 ══ host2 ── c4 c5 c6         host3, outside the network
@@ -9,21 +9,18 @@
 //!
 //! `WEFT_TEST_SEED` and `WEFT_TEST_STEPS` choose the run.
 
-mod model;
-
 use std::collections::BTreeSet;
 use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
 use support::lab::{Lab, PROPAGATION_TIMEOUT};
+use support::policy_model::{ClusterPolicy, Endpoint, Generator, Pod, Policy, allows};
 use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
 use weft_linux::firewall::nftables;
 use weft_linux::net::netns::{NetNs, run_in};
 use weft_rules::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
-
-use self::model::{ClusterPolicy, Endpoint, Generator, Pod, Policy, allows};
 
 const PODS: usize = 6;
 /// The number of the outside host, after those of the pods.

@@ -7,12 +7,12 @@ mod largest;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::tasks::probes::PORTS;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
-use support::tasks::probes::PORTS;
 
-pub(super) use self::cluster::ClusterPolicy;
+pub use self::cluster::ClusterPolicy;
 use self::cluster::{ADMIN, BASELINE, verdict};
 
 type Labels = BTreeMap<&'static str, &'static str>;
@@ -25,51 +25,65 @@ const PROTOCOLS: [&str; 2] = ["TCP", "UDP"];
 /// The name that each pod gives to one of its ports.
 const PORT_NAME: &str = "main";
 
+/// A container.
 #[derive(Debug, Clone)]
-pub(super) struct Pod {
+pub struct Pod {
     namespace: &'static str,
     labels: Labels,
     named_port: (&'static str, u16),
 }
 
-/// One end of a connection. `pod` is `None` for the outside host.
+/// One end of a connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Endpoint<'a> {
-    pub(super) pod: Option<&'a Pod>,
-    pub(super) addr: IpAddr,
+pub struct Endpoint<'a> {
+    /// The container; `None` for an end outside.
+    pub pod: Option<&'a Pod>,
+    /// The end's address.
+    pub addr: IpAddr,
 }
 
+/// A NetworkPolicy.
 #[derive(Debug, Clone)]
-pub(super) struct Policy {
-    pub(super) namespace: &'static str,
+pub struct Policy {
+    /// The policy's namespace.
+    pub namespace: &'static str,
     selector: Selector,
     /// For ingress and for egress, true if `policyTypes` names that direction.
     types: [bool; 2],
     rules: [Vec<Rule>; 2],
 }
 
+/// A rule of a policy. An empty list matches everything.
 #[derive(Debug, Clone)]
-struct Rule {
-    peers: Vec<Peer>,
-    ports: Vec<(&'static str, Port)>,
+pub struct Rule {
+    /// The other ends of the connections that the rule allows.
+    pub peers: Vec<Peer>,
+    /// The ports of those connections, each with its protocol.
+    pub ports: Vec<(&'static str, Port)>,
 }
 
+/// An item of a rule's `from` or `to`.
 #[derive(Debug, Clone)]
-enum Peer {
+#[expect(missing_docs, reason = "the manual describes the selectors")]
+pub enum Peer {
+    Outside,
     Pods { namespaces: Option<Selector>, pods: Option<Selector> },
     Block { cidr: Cidr, except: Vec<Cidr> },
 }
 
+/// An item of a rule's `ports`.
 #[derive(Debug, Clone, Copy)]
-enum Port {
+#[expect(missing_docs, reason = "the manual describes the ports")]
+pub enum Port {
     Any,
     Number(u16),
     Range(u16, u16),
     Named,
 }
 
+/// A selector of labels.
 #[derive(Debug, Clone)]
-struct Selector {
+pub struct Selector {
     labels: Labels,
     /// The match expressions, each as key, operator and value.
     expressions: Vec<(&'static str, &'static str, &'static str)>,
@@ -77,13 +91,13 @@ struct Selector {
 
 /// An address block: its first address and its number of host bits.
 #[derive(Debug, Clone, Copy)]
-struct Cidr(IpAddr, u32);
+pub struct Cidr(IpAddr, u32);
 
 const INGRESS: usize = 0;
 const EGRESS: usize = 1;
 
 /// Returns whether `from` may open a connection to a port of `to`.
-pub(super) fn allows(
+pub fn allows(
     policies: &[Policy],
     cluster_policies: &[ClusterPolicy],
     from: Endpoint,
@@ -117,8 +131,13 @@ pub(super) fn allows(
 }
 
 impl Pod {
+    /// Returns a pod of the default namespace with the label `role`.
+    pub fn with_role(role: &'static str) -> Self {
+        Self { namespace: "default", labels: Selector::of_role(role).labels, named_port: ("TCP", 1) }
+    }
+
     /// Returns the pod's labels, plus the `weft.` labels that give weft its namespace and named port.
-    pub(super) fn labels(&self) -> BTreeMap<String, String> {
+    pub fn labels(&self) -> BTreeMap<String, String> {
         let (protocol, port) = self.named_port;
         let named = format!("{PORT_NAME}={port}/{}", protocol.to_lowercase());
         let weft_labels = [("weft.namespace", self.namespace), ("weft.ports", &named)];
@@ -132,6 +151,16 @@ impl Pod {
 }
 
 impl Policy {
+    /// Returns a policy for the pods [`Pod::with_role`], which isolates them in the directions that have a list of rules.
+    pub fn for_role(role: &'static str, ingress: Option<Vec<Rule>>, egress: Option<Vec<Rule>>) -> Self {
+        Self {
+            namespace: "default",
+            selector: Selector::of_role(role),
+            types: [ingress.is_some(), egress.is_some()],
+            rules: [ingress, egress].map(Option::unwrap_or_default),
+        }
+    }
+
     /// Returns whether the policy isolates in a direction. Without `policyTypes` it isolates for ingress, and for
     /// egress if it has egress rules.
     fn isolates(&self, direction: usize) -> bool {
@@ -142,7 +171,8 @@ impl Policy {
         }
     }
 
-    pub(super) fn manifest(&self, name: &str) -> Value {
+    /// Returns the policy's manifest.
+    pub fn manifest(&self, name: &str) -> Value {
         let types: Vec<_> = ["Ingress", "Egress"]
             .into_iter()
             .zip(self.types)
@@ -167,9 +197,15 @@ impl Policy {
 }
 
 impl Peer {
+    /// Returns the peer that selects the pods [`Pod::with_role`].
+    pub fn with_role(role: &'static str) -> Self {
+        Self::Pods { namespaces: None, pods: Some(Selector::of_role(role)) }
+    }
+
     /// Returns whether this peer of a rule in `own_namespace` selects the endpoint `other`.
     fn selects(&self, own_namespace: &str, other: Endpoint) -> bool {
         match self {
+            Self::Outside => other.pod.is_none(),
             Self::Pods { namespaces, pods } => other.pod.is_some_and(|pod| {
                 let in_namespace = match namespaces {
                     Some(selector) => selector.matches(&[(NAMESPACE_NAME, pod.namespace)].into()),
@@ -211,6 +247,7 @@ impl Rule {
 
     fn manifest(&self, peers_key: &str) -> Value {
         let peers = self.peers.iter().map(|peer| match peer {
+            Peer::Outside => json!({ "podSelector": { "matchLabels": { "weft.outside": "true" } } }),
             Peer::Pods { namespaces, pods } => {
                 let selectors = [("namespaceSelector", namespaces), ("podSelector", pods)];
                 selectors.into_iter().filter_map(|(key, selector)| Some((key, selector.as_ref()?.manifest()))).collect()
@@ -232,6 +269,10 @@ impl Rule {
 }
 
 impl Selector {
+    fn of_role(role: &'static str) -> Self {
+        Self { labels: [("role", role)].into(), expressions: Vec::new() }
+    }
+
     fn matches(&self, labels: &Labels) -> bool {
         let has = |key: &str, value: &str| labels.get(key) == Some(&value);
         let expressions_hold = self.expressions.iter().all(|&(key, operator, value)| match operator {
@@ -254,7 +295,7 @@ impl Selector {
 
 impl Cidr {
     /// Returns the block that contains `addr` and has `host_bits` host bits.
-    fn around(addr: IpAddr, host_bits: u32) -> Self {
+    pub fn around(addr: IpAddr, host_bits: u32) -> Self {
         match addr {
             IpAddr::V4(addr) => {
                 let first = addr.to_bits() & u32::MAX.checked_shl(host_bits).unwrap_or(0);
@@ -278,19 +319,22 @@ impl Cidr {
 }
 
 /// A seeded generator of random pods and policies.
-pub(super) struct Generator {
+#[derive(Debug)]
+pub struct Generator {
     rng: ChaCha20Rng,
     /// The addresses around which random IP blocks are built.
     addresses: Vec<IpAddr>,
 }
 
 impl Generator {
-    pub(super) fn new(seed: u64, addresses: Vec<IpAddr>) -> Self {
+    /// Creates a generator whose blocks lie around these addresses.
+    pub fn new(seed: u64, addresses: Vec<IpAddr>) -> Self {
         let rng = ChaCha20Rng::seed_from_u64(seed);
         Self { rng, addresses }
     }
 
-    pub(super) fn below(&mut self, bound: usize) -> usize {
+    /// Returns a random number below a bound.
+    pub fn below(&mut self, bound: usize) -> usize {
         self.rng.next_u32() as usize % bound
     }
 
@@ -307,7 +351,8 @@ impl Generator {
         NAMESPACES[self.pick(&[0, 0, 1])]
     }
 
-    pub(super) fn pod(&mut self) -> Pod {
+    /// Returns a random pod.
+    pub fn pod(&mut self) -> Pod {
         let labels = self.repeat(&[0, 1, 2, 3], |generator| (generator.pick(&KEYS), generator.pick(&VALUES)));
         Pod {
             namespace: self.namespace(),
@@ -316,7 +361,8 @@ impl Generator {
         }
     }
 
-    pub(super) fn policy(&mut self) -> Policy {
+    /// Returns a random policy.
+    pub fn policy(&mut self) -> Policy {
         Policy {
             namespace: self.namespace(),
             selector: self.selector(&KEYS, &VALUES),

@@ -10,8 +10,9 @@ use super::{
 pub(super) const ADMIN: &str = "Admin";
 pub(super) const BASELINE: &str = "Baseline";
 
+/// A ClusterNetworkPolicy.
 #[derive(Debug, Clone)]
-pub(in super::super) struct ClusterPolicy {
+pub struct ClusterPolicy {
     tier: &'static str,
     priority: usize,
     /// The selector of the namespaces that the policy applies to; `pods` may narrow it.
@@ -43,7 +44,8 @@ impl ClusterPolicy {
             && self.pods.iter().all(|pods| pods.matches(&pod.labels))
     }
 
-    pub(in super::super) fn manifest(&self, name: &str) -> Value {
+    /// Returns the policy's manifest.
+    pub fn manifest(&self, name: &str) -> Value {
         let rules = |direction: usize, key: &str| -> Value {
             self.rules[direction]
                 .iter()
@@ -82,6 +84,7 @@ fn peer_manifest(peer: &Peer) -> Value {
             pods_manifest(namespaces.as_ref().unwrap(), pod_selector.as_ref())
         }
         Peer::Block { cidr, .. } => json!({ "networks": [cidr.text()] }),
+        Peer::Outside => panic!("a cluster-wide policy has no such peer"),
     }
 }
 
@@ -101,13 +104,14 @@ fn is_expressible(peer: &Peer, direction: usize) -> bool {
     match peer {
         Peer::Pods { namespaces, .. } => namespaces.is_some(),
         Peer::Block { except, .. } => direction == EGRESS && except.is_empty(),
+        Peer::Outside => false,
     }
 }
 
 impl Generator {
     /// Generates a cluster-wide policy. The API leaves the order of equal priorities open, so policies with different
     /// `number`s get different priorities.
-    pub(in super::super) fn cluster_policy(&mut self, number: usize) -> ClusterPolicy {
+    pub fn cluster_policy(&mut self, number: usize) -> ClusterPolicy {
         ClusterPolicy {
             tier: self.pick(&[ADMIN, BASELINE]),
             priority: self.below(100) * 10 + number,
