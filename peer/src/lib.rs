@@ -95,7 +95,7 @@ pub use self::project_faults::{ProjectFault, project_faults};
 pub use self::review::LastRun;
 use self::services::Services;
 pub use self::status::{
-    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
+    Counters, Directory, GatewayState, GatewayView, Judge, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
 pub use self::time::{Now, rfc3339, run_number, utc};
 pub use self::trust::EPHEMERAL_TIMEOUT;

@@ -30,7 +30,7 @@ pub use by_host::ByHost;
 pub use flows::HostFlows;
 pub use gateway::GatewayRules;
 pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};
-pub use policy::PolicyRules;
+pub use policy::{PolicyRules, PublishedRules};
 pub use report::{
     Applied, GatewayFault, GatewayStatus, InterfaceAddresses, OtherLink, Ports, ReconcileFault, Report, Subject,
     Tracker,
@@ -86,6 +86,8 @@ pub struct Desired {
     pub listeners: Versioned<Vec<Arc<service::Service>>>,
     /// The containers that get no clients, because their host is not the home of their service.
     pub fence: Versioned<Fence>,
+    /// The inputs of the nftables table that enforces policies at the ports that Docker publishes.
+    pub published: Versioned<PublishedRules>,
 }
 
 /// One field of [`Desired`], which has its own version and is reconciled on its own.
@@ -104,11 +106,12 @@ pub enum Part {
     Ranges,
     Listeners,
     Fence,
+    Published,
 }
 
 impl Part {
     /// All parts of the desired state, in the order of the fields of [`Desired`].
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Links,
         Self::Filter,
         Self::FastDatapath,
@@ -121,6 +124,7 @@ impl Part {
         Self::Ranges,
         Self::Listeners,
         Self::Fence,
+        Self::Published,
     ];
 }
 
@@ -140,6 +144,7 @@ impl Desired {
             Part::Ranges => self.ranges.version,
             Part::Listeners => self.listeners.version,
             Part::Fence => self.fence.version,
+            Part::Published => self.published.version,
         }
     }
 }

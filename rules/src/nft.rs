@@ -29,6 +29,10 @@ pub use set::{Data, Dynamic, Element, Key, Set, Type, Value};
 
 /// `RTN_LOCAL`: the value of [`Field::SaddrType`] and [`Field::DaddrType`] for the host's own addresses.
 pub const LOCAL: u32 = 2;
+/// The value of [`Field::PacketType`] for a frame to the host's own MAC.
+pub const TO_HOST: u8 = 0;
+/// The value of [`Field::EtherType`] for ARP.
+pub const ETHERTYPE_ARP: u16 = 0x0806;
 
 /// The name of a chain or a set.
 pub type Name = Arc<str>;

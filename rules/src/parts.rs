@@ -12,6 +12,7 @@ use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::gateway::Gateway;
 use crate::service::{ReturnRoute, ServiceRules};
+use crate::tables::closed_links::ClosedLinks;
 use crate::tables::docker_bridges::JoinedBridge;
 use crate::tables::expose::Exposed;
 
@@ -106,6 +107,10 @@ pub struct ContainerPort {
     pub routes: Option<BTreeMap<Cidr, IpAddr>>,
     /// The container's routes to the clients of published ports; `None` if no service was ever added.
     pub return_routes: Option<BTreeSet<ReturnRoute>>,
+    /// The container's interfaces that are closed; `None` unless it has one that policies cannot filter.
+    pub closed_links: Option<ClosedLinks>,
+    /// True while the container's engine has yet to report its labels.
+    pub awaits_labels: bool,
 }
 
 /// The port to which a bridge sends the frames for a MAC. There are too many MACs to compare as a whole, so each change

@@ -120,15 +120,23 @@ pub struct Ports {
     pub containers: BTreeSet<String>,
     /// The ports that pass BIG TCP packets whole.
     pub big_tcp: BTreeSet<String>,
+    /// The ports of the containers that have just started, and may still get other interfaces or their routes.
+    pub starting: BTreeSet<String>,
+    /// The engines' ports on all bridges that are too old to belong to a starting container.
+    pub settled: BTreeSet<String>,
+    /// True if one of Docker's ports waits for its adoption, so that a container starts of which there is no record yet.
+    pub awaits_adoption: bool,
 }
 
 /// An interface by which a container sends and receives without passing a bridge of weft's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherLink {
-    /// The host's bridge that the interface leads to, or else the interface's name in the container.
-    pub network: String,
-    /// The interface's first address.
-    pub address: Cidr,
+    /// The name of the host's end if the interface `is_bridged`, and else the interface's name in the container.
+    pub name: String,
+    /// True if the interface ends in a port of one of the host's bridges, where policies can filter it.
+    pub is_bridged: bool,
+    /// The interface's first address of each IP version; empty until the container's namespace has been read.
+    pub addresses: Vec<IpAddr>,
 }
 
 /// A gateway's status on this host.

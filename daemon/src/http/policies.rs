@@ -9,13 +9,12 @@ use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use serde_json::Value;
 use tokio::task::spawn_blocking;
-use weft_api::bypass::Bypasses;
 use weft_api::{policy as api, routes};
 use weft_gossip::Kind;
 use weft_linux::firewall::nftables;
 use weft_peer::{Failure, Goal, Peer, PolicyInForce, PolicyView};
 use weft_rules::manifest::Manifest;
-use weft_rules::nft::Element;
+use weft_rules::nft::{Element, TableId};
 use weft_rules::policy::{self, Packet, admit, denied};
 
 use super::diagnosis::wait_for;
@@ -35,7 +34,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::POLICY, delete(remove))
         .route(routes::POLICIES_TEST, post(test).delete(remove_test))
         .route(routes::POLICIES_DENIED, get(denied_traffic).delete(remove_denied))
-        .route(routes::BYPASSES, get(bypasses))
+        .route(routes::HOST_ADDRESSES, get(host_addresses))
 }
 
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
@@ -46,8 +45,8 @@ pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Po
     Ok(Json(policies.await?))
 }
 
-async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
-    Ok(Json(daemon.examine(view, PolicyView::bypasses).await?))
+async fn host_addresses(State(daemon): State<Handle>) -> Reply<Json<api::HostAddresses>> {
+    Ok(Json(daemon.examine(view, |view| view.hosts.clone()).await?))
 }
 
 async fn apply(
@@ -63,8 +62,9 @@ async fn apply(
             .unwrap_or("a policy without a name");
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
+    // The plan fetches the labels of other hosts' containers, on which a refusal may rest.
+    manifests::plan(&daemon, &Vec::from_iter(policies.iter().cloned().map(Manifest::Policy)), false).await?;
     let described = if body.dry_run {
-        manifests::plan(&daemon, &Vec::from_iter(policies.iter().cloned().map(Manifest::Policy)), false).await?;
         let since = now().unix_seconds();
         let tried = policies.into_iter().map(move |policy| PolicyInForce {
             policy: Arc::new(policy),
@@ -92,13 +92,14 @@ async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>)
         Some((protocol, port)) => Some((protocol.parse().map_err(Failure::bad)?, port)),
     };
     let packet = Packet { from: body.from, to: body.to, port };
-    let denied = daemon.examine(view, move |view| view.denials(&[packet]).concat()).await?;
-    Ok(Json(api::TestedPolicies { denied }))
+    Ok(Json(daemon.examine(view, move |view| view.judge(&[packet]).test(&packet)).await?))
 }
 
 pub(super) async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedTraffic>> {
-    let mut flows: Vec<_> = elements(denied::DENIED_SETS).await?.iter().filter_map(denied::denied_flow).collect();
-    let spoofed = elements(denied::SPOOFED_SETS).await?;
+    let mut counted = elements(policy::TABLE, denied::DENIED_SETS).await?;
+    counted.extend(elements(policy::PUBLISHED_TABLE, denied::DENIED_SETS).await?);
+    let mut flows: Vec<_> = counted.iter().filter_map(denied::denied_flow).collect();
+    let spoofed = elements(policy::TABLE, denied::SPOOFED_SETS).await?;
     let packets: Vec<_> = flows
         .iter()
         .map(|flow| Packet { from: flow.from, to: flow.to, port: flow.protocol.parse().ok().zip(flow.port) })
@@ -108,7 +109,8 @@ pub(super) async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<a
             let spoofed = spoofed
                 .iter()
                 .filter_map(|element| denied::spoofed_flow(element, view.containers.iter().map(Arc::as_ref)));
-            (view.denials(&packets), spoofed.collect::<Vec<_>>())
+            let judge = view.judge(&packets);
+            (Vec::from_iter(packets.iter().map(|packet| judge.test(packet).denied)), spoofed.collect::<Vec<_>>())
         })
         .await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
@@ -129,14 +131,12 @@ pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
     Ok(denials.update(flows, &names))
 }
 
-/// Lists the elements of an IPv4 and an IPv6 nftables set of the policy table.
-async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
+/// Lists the elements of an IPv4 and an IPv6 nftables set of a table of the policies.
+async fn elements(table: TableId, sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
     // Without policies there are no such sets.
-    spawn_blocking(move || {
-        sets.iter().flat_map(|set| nftables::elements(policy::TABLE, set).unwrap_or_default()).collect()
-    })
-    .await
-    .map_err(Failure::unavailable)
+    spawn_blocking(move || sets.iter().flat_map(|set| nftables::elements(table, set).unwrap_or_default()).collect())
+        .await
+        .map_err(Failure::unavailable)
 }
 
 fn view(peer: &Peer) -> PolicyView {

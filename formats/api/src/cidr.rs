@@ -69,6 +69,11 @@ impl Cidr {
         masked(addr, self.prefix) == masked(self.addr, self.prefix)
     }
 
+    /// Returns whether all addresses of another subnet lie in this one.
+    pub fn covers(self, inner: Self) -> bool {
+        self.prefix <= inner.prefix && self.contains(inner.addr)
+    }
+
     /// Returns whether the two subnets have an address in common.
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other.addr) || other.contains(self.addr)

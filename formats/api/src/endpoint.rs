@@ -18,6 +18,7 @@ use weft_wire::{MacAddr, NetworkKey, PeerName};
 pub use self::address::{AddressSpec, ParseAddressError};
 pub use self::owner::Owner;
 use crate::cni::PortMapping;
+use crate::docker_ports::DockerPorts;
 use crate::gateway::GatewayRoute;
 use crate::policy::SetLabels;
 use crate::restart::Attachment;
@@ -237,6 +238,8 @@ pub struct Sync {
     pub just_ended: Vec<ContainerId>,
     /// The services that the labels of Docker's containers declare, whether those run or not.
     pub declared: Vec<String>,
+    /// The ports that Docker publishes, for all its running containers that have any.
+    pub ports: Vec<DockerPorts>,
 }
 
 impl Sync {

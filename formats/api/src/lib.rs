@@ -9,7 +9,7 @@
 //! | [`survey`], [`directory`] | the status and the containers of all hosts |
 //! | [`paths`], [`inspection`] | the network paths to a host, and probes of a container |
 //! | [`endpoint`], [`restart`] | the records of local containers, and the state restored when they restart |
-//! | [`policy`], [`bypass`] | network policies, and the other networks on which containers bypass them |
+//! | [`policy`], [`docker_ports`] | network policies, and the ports that Docker publishes |
 //! | [`gateway`], [`service`] | gateways and services |
 //! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
 //! | [`project`], [`cni`] | the names of Compose projects, and the settings of CNI attachments |
@@ -24,7 +24,6 @@
 //! Invariant: the API carries only these types; the state machines' own are converted to them by hand at the boundary.
 #![forbid(unsafe_code)]
 
-pub mod bypass;
 mod cidr;
 #[cfg(feature = "client")]
 pub mod client;
@@ -34,6 +33,7 @@ pub mod compose;
 pub mod container_fault;
 pub mod directory;
 pub mod discovery;
+pub mod docker_ports;
 pub mod endpoint;
 pub mod gateway;
 pub mod gateway_bridge;

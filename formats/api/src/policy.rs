@@ -1,11 +1,12 @@
 //! Requests and responses about network policies.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
+use weft_wire::PeerName;
 
 use crate::service::HEALTH_LABEL;
 
@@ -17,6 +18,8 @@ pub const INTERNAL_LABEL: &str = "weft.internal";
 pub const CONFLICTS_LABEL: &str = "weft.conflicts";
 /// The label by which a rule's `podSelector` names the clients of published ports, with the value `true`.
 pub const OUTSIDE_LABEL: &str = "weft.outside";
+/// The label in which a router names an interface of a container that no policy can filter, such as macvlan's.
+pub const UNFILTERED_LABEL: &str = "weft.unfiltered";
 /// The label of a container that names its ports: `web=80,dns=53/udp`.
 pub const PORTS_LABEL: &str = "weft.ports";
 /// The label of a container that names its pod, as engines write it.
@@ -95,7 +98,13 @@ pub struct TestPolicies {
 pub struct TestedPolicies {
     /// The ends whose policies deny the connection: the receiver, the sender or both. Empty if it is allowed.
     pub denied: Vec<DeniedBy>,
+    /// The container and its port, if the destination is a port that Docker publishes for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leads_to: Option<SocketAddr>,
 }
+
+/// The response to `GET /host-addresses`: the addresses of each host's network interfaces.
+pub type HostAddresses = BTreeMap<PeerName, Vec<IpAddr>>;
 
 /// One end that denies a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -103,8 +103,8 @@ pub const POLICY: &str = "/policies/{policy}";
 pub const POLICIES_TEST: &str = "/policies/test";
 /// `GET`: [`DeniedTraffic`].
 pub const POLICIES_DENIED: &str = "/policies/denied";
-/// `GET`: [`Bypasses`](crate::bypass::Bypasses).
-pub const BYPASSES: &str = "/bypasses";
+/// `GET`: [`HostAddresses`](crate::policy::HostAddresses).
+pub const HOST_ADDRESSES: &str = "/host-addresses";
 /// `PUT`: a list of [`ProjectNetwork`](crate::project::ProjectNetwork); `GET`: those of all hosts.
 pub const PROJECT_NETWORKS: &str = "/project-networks";
 /// `PUT`: a list of [`ComposeService`](crate::compose::ComposeService); `DELETE`: their states are unknown; `GET`: those

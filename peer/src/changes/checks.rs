@@ -1,15 +1,18 @@
-//! The refusals of a change: limits, and objects that would share a name, an address or a port.
+//! The refusals of a change: limits, objects that would share a name, an address or a port, and policies that would
+//! not hold.
 //!
 //! Invariant: only objects that change are checked, so every export applies, even one with a clash from a partition.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weft_api::policy::UNFILTERED_LABEL;
 use weft_rules::gateway::Gateway;
 use weft_rules::manifest::{Manifest, OutsideName};
 use weft_rules::policy::Policy;
 use weft_rules::service::Service;
 
+use super::Situation;
 use crate::objects::{Edit, service};
 use crate::{Failure, Object, Peer, gateways};
 
@@ -29,6 +32,24 @@ pub(super) fn ensure_within_limits(manifests: &[Manifest]) -> Result<(), Failure
         if *count > max {
             let error = format!("there are already {max}, the maximum: remove or merge some");
             return Err(Failure::bad(error).during(manifest.title()));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a policy that selects a container with an interface on which no policy can hold.
+fn ensure_filtered(policy: &Policy, situation: &Situation) -> Result<(), Failure> {
+    for (host, container) in &situation.containers {
+        if let Some(labels) = &container.labels
+            && let Some(link) = labels.get(UNFILTERED_LABEL)
+            && let Some(address) = container.addresses.first()
+            && policy.selects(labels, &situation.namespaces)
+        {
+            let (name, host) = (situation.name_at(*address), situation.nickname(*host));
+            let error = format!(
+                "it selects {name} on {host}, whose interface {link} leads to no bridge of that host, so that weft cannot filter it"
+            );
+            return Err(Failure::bad(error).hint("take the container off that network, or leave it out of the policy"));
         }
     }
     Ok(())
@@ -63,6 +84,9 @@ impl Peer {
             }
             self.check_service(&service, &services, &after.gateways)
                 .map_err(|failure| failure.during(format_args!("service {name}")))?;
+        }
+        for policy in edits.iter().flat_map(Edit::decoded::<Policy>).filter(Policy::isolates) {
+            ensure_filtered(&policy, &after).map_err(|failure| failure.during(format_args!("policy {}", policy.id)))?;
         }
         for gateway in edits.iter().flat_map(Edit::decoded::<Gateway>) {
             self.check_gateway(&gateway, &services, &after.gateways)

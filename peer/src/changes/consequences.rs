@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
+use weft_api::docker_ports::PortRange;
 use weft_api::manifest::{AppliedManifests, Difference};
 use weft_api::project::CLAIM_ADDRESS;
 use weft_dns::{Name, docker};
@@ -18,6 +19,7 @@ use weft_wire::PeerName;
 use super::Situation;
 use super::situation::list;
 use crate::Object;
+use crate::status::ClosedPorts;
 use crate::warning::MAX_NAMED;
 
 /// The most sentences about newly allowed connections.
@@ -279,7 +281,30 @@ impl Plan {
             let (from, to) = (self.ends(from), self.ends(to));
             format!("policies will restrict connections from {from} to {to}, which are now allowed on {ports}")
         });
-        sentences.collect()
+        sentences.chain(self.closed_docker_ports()).collect()
+    }
+
+    /// Describes the ports that Docker publishes, and at which policies admit no client after the change.
+    fn closed_docker_ports(&self) -> Vec<String> {
+        let [before, after] = [&self.before, &self.after].map(Situation::verdicts);
+        let mut sentences = BTreeSet::new();
+        for ((host, old), (_, new)) in self.before.containers.iter().zip(&self.after.containers) {
+            let ranges = old.labels.as_ref().map(PortRange::of_labels).unwrap_or_default();
+            let Some(address) = old.addresses.first().filter(|_| !ranges.is_empty()) else {
+                continue;
+            };
+            let closed_already = before.closed_ports(old, &ranges);
+            let mut closed = ClosedPorts(after.closed_ports(new, &ranges));
+            closed.0.retain(|range| !closed_already.contains(range));
+            if !closed.0.is_empty() {
+                let (name, host) = (self.before.name_at(*address), self.before.nickname(*host));
+                let (ports, remedy) = (closed.names(), closed.remedy());
+                sentences.insert(format!(
+                    "policies will close {ports}, which Docker publishes for {name} on {host}: {remedy}"
+                ));
+            }
+        }
+        Vec::from_iter(sentences)
     }
 
     /// Lists the ends of connections. Compose gives the containers of several hosts one name, which stands once.
@@ -337,7 +362,7 @@ fn published_ports(situation: &Situation) -> BTreeMap<Place, Arc<Service>> {
 }
 
 fn covers(subnets: &[Cidr], inner: Cidr) -> bool {
-    subnets.iter().any(|outer| outer.prefix() <= inner.prefix() && outer.contains(inner.addr()))
+    subnets.iter().any(|outer| outer.covers(inner))
 }
 
 /// Returns the names that hide containers of the same name.

@@ -26,6 +26,7 @@ use weft_wire::PeerName;
 pub use self::consequences::Plan;
 pub use self::situation::Situation;
 pub use self::usage::{Usage, UsageCounter};
+use crate::containers::PATH_LABELS;
 use crate::host_message::DECIDED;
 use crate::io::Outcome;
 use crate::objects::{Decided, Edit, Objects};
@@ -59,7 +60,9 @@ impl Peer {
         let mut keys = BTreeSet::new();
         for manifest in manifests {
             match manifest {
-                Manifest::Policy(policy) => keys.extend(label_keys([policy].into_iter())),
+                Manifest::Policy(policy) => {
+                    keys.extend(label_keys([policy].into_iter()).into_iter().chain(PATH_LABELS))
+                }
                 Manifest::Service(service) => keys.extend(service.labels.keys().map(String::as_str)),
                 Manifest::Gateway(gateway) => keys.extend(gateway.labels.keys().map(String::as_str)),
                 Manifest::Scope(..) | Manifest::Name(_) => {}

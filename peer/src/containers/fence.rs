@@ -32,8 +32,7 @@ impl Containers {
             let records = self.endpoints.iter().filter(|record| belongs_to(record, copy));
             for interface in records.flat_map(|record| &record.interfaces) {
                 macs.insert(interface.mac);
-                let others =
-                    self.other_links.get(&interface.port).into_iter().flatten().map(|link| link.address.addr());
+                let others = self.other_links(interface).flat_map(|link| &link.addresses).copied();
                 let mut addresses = Vec::from_iter(interface.addresses.iter().copied().chain(others));
                 addresses.retain(|addr| !copy.subnets.iter().any(|subnet| subnet.contains(*addr)));
                 fence.subnets.extend(addresses.into_iter().map(|addr| Cidr::of(addr, u8::MAX)));

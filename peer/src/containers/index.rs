@@ -9,6 +9,7 @@ use weft_wire::PeerName;
 
 use super::Containers;
 
+/// The containers of one host.
 type HostList = Arc<Vec<Arc<Container>>>;
 
 /// The containers with scopes applied, as of the last [`Containers::rebuild`].
@@ -36,6 +37,16 @@ impl Containers {
     /// Returns the lists of the chosen other hosts.
     pub(crate) fn lists_of(&self, is_chosen: impl Fn(&PeerName) -> bool) -> impl Iterator<Item = HostList> {
         self.index.remote.iter().filter(move |(host, _)| is_chosen(host)).map(|(_, list)| list.clone())
+    }
+
+    /// Returns the containers of this host with some further entries, and those of all other hosts.
+    pub(crate) fn all_with(&self, further: Vec<Arc<Container>>) -> ContainerList {
+        ContainerList::new([self.index.local.clone(), Arc::new(further)].into_iter().chain(self.lists_of(|_| true)))
+    }
+
+    /// Returns the containers of each other host.
+    pub(crate) fn by_host(&self) -> BTreeMap<PeerName, HostList> {
+        self.index.remote.clone()
     }
 
     /// Returns the other hosts that have containers.

@@ -11,6 +11,7 @@ mod compose_services;
 pub(crate) mod declared;
 mod fence;
 mod index;
+mod other_paths;
 mod project_networks;
 pub(crate) mod projects;
 pub(crate) mod reuse;
@@ -23,7 +24,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::ContainerId;
-use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
 use weft_api::endpoint::Owner;
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
 use weft_api::project::project_of;
@@ -32,12 +32,13 @@ use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_rules::OtherLink;
 use weft_rules::gateway::Gateway;
-use weft_rules::policy::{Container, Direction, Labels, Namespaces};
+use weft_rules::policy::{Container, Labels};
 use weft_wire::PeerName;
 
 use self::compose_services::ComposeServices;
 use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
 use self::index::Index;
+pub(crate) use self::other_paths::PATH_LABELS;
 use self::project_networks::ProjectNetworks;
 use self::projects::{ProjectMembership, Projects};
 use self::reuse::Turnover;
@@ -152,15 +153,6 @@ impl Containers {
     /// Returns the labels of a local container; `None` while they are not known.
     pub(crate) fn labels(&self, container: &ContainerId) -> Option<Labels> {
         self.endpoints.labels(container.as_str())
-    }
-
-    pub(crate) fn set_other_links(&mut self, links: BTreeMap<String, Vec<OtherLink>>) {
-        let changed = self
-            .endpoints
-            .interfaces()
-            .filter(|interface| links.get(&interface.port) != self.other_links.get(&interface.port));
-        self.changed.extend(changed.map(|interface| interface.container.to_string()));
-        self.other_links = links;
     }
 
     /// Sets or removes a container that another peer publishes.
@@ -333,22 +325,16 @@ impl Containers {
         Some(ContainerEntry { labels, addresses: addresses.take(Binding::MAX_ADDRESSES).collect() })
     }
 
-    /// Builds the container that selectors see for an interface, with the label that lists its other networks.
+    /// Builds the container that selectors see for an interface, with the labels that describe its other paths.
     fn build(&self, interface: &Interface) -> Container {
         let mut labels = self.labels(&interface.container);
         if let Some(labels) = &mut labels {
-            // Only the router may set this label, not the container's image.
-            labels.remove(OTHER_NETWORKS_LABEL);
+            self.label_paths(interface, labels);
             if self.refused_declarers.contains(interface.container.as_str()) {
                 labels.remove(NAME_LABEL);
             }
             if self.endpoints.get(interface.container.as_str()).is_some_and(|record| record.is_closed) {
                 labels.insert(HEALTH_LABEL.to_owned(), NOT_AT_HOME.to_owned());
-            }
-            if let Some(links) = self.other_links.get(&interface.port) {
-                let networks: Vec<_> =
-                    links.iter().map(|link| OtherNetwork::new(link.network.clone(), link.address)).collect();
-                labels.insert(OTHER_NETWORKS_LABEL.to_owned(), serde_json::to_string(&networks).unwrap_or_default());
             }
         }
         Container { labels, addresses: interface.addresses.clone(), port: Some(interface.port.clone()) }
@@ -453,9 +439,9 @@ impl Containers {
         self.projects.is_active()
     }
 
-    /// Returns warnings about local containers that selectors cannot match as their labels were written, that can
-    /// bypass their policies, or whose network's configuration has ignored keys.
-    pub(crate) fn warnings(&self, selectors: &Selectors, namespaces: &Namespaces) -> Vec<Warning> {
+    /// Returns warnings about local containers that selectors cannot match as their labels were written, or whose
+    /// network's configuration has ignored keys.
+    pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<Warning> {
         let ignored = self.ignored_settings();
         if selectors.is_empty() {
             return ignored.collect();
@@ -465,18 +451,7 @@ impl Containers {
             let why = labels.why_unmatchable().or_else(|| selectors.why_ambiguous(labels.get(CONFLICTS_LABEL)?))?;
             Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why })
         });
-        let bypasses = self.local().filter_map(|container| {
-            let labels = container.labels.as_ref()?;
-            let bypass = Bypass::of(&container.addresses, labels)?;
-            let selecting =
-                selectors.policies.iter().filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
-            let has_egress = selecting.map(|policy| policy.restricts(Direction::Egress)).max()?;
-            Some(Warning::PolicyBypass {
-                address: *container.addresses.first()?,
-                why: bypass.round(has_egress)?.to_string(),
-            })
-        });
-        unmatched.take(MAX_CONTAINER_WARNINGS).chain(bypasses.take(MAX_CONTAINER_WARNINGS)).chain(ignored).collect()
+        unmatched.take(MAX_CONTAINER_WARNINGS).chain(ignored).collect()
     }
 
     /// Returns a warning for each CNI network whose configuration has keys that were ignored for its running

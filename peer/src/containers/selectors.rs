@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_api::bypass::OTHER_NETWORKS_LABEL;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::service::HEALTH_LABEL;
 use weft_gossip::{Entry, Topic, WantedLabels};
 use weft_rules::gateway::Gateway;
-use weft_rules::policy::{Labels, NegatedKeys, Policy, label_keys};
+use weft_rules::policy::{Direction, Labels, Namespaces, NegatedKeys, Policy, label_keys};
 use weft_rules::service::Service;
 use weft_wire::PeerName;
 
+use super::PATH_LABELS;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 
@@ -49,6 +49,15 @@ impl Selectors {
         self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty() && !self.has_scopes
     }
 
+    /// Returns the directions in which policies isolate a container. Its labels are `None` while they are unknown.
+    pub(crate) fn isolated_directions(&self, labels: Option<&Labels>, namespaces: &Namespaces) -> Vec<Direction> {
+        let mut directions = Direction::ALL.to_vec();
+        directions.retain(|direction| {
+            self.policies.iter().any(|policy| policy.isolates_container(labels, *direction, namespaces))
+        });
+        directions
+    }
+
     /// Returns whether hosts publish the labels with all these keys in any case.
     pub(crate) fn select_by_all(&self, keys: &BTreeSet<&str>) -> bool {
         keys.is_empty() || self.filter(&DryRunLabels::default()).is_some_and(|filter| keys.is_subset(&filter.keys))
@@ -70,7 +79,7 @@ impl Selectors {
         let policies = self.policies.iter().map(Arc::as_ref);
         let mut keys = label_keys(policies.clone());
         if !self.policies.is_empty() {
-            keys.insert(OTHER_NETWORKS_LABEL);
+            keys.extend(PATH_LABELS);
         }
         if !self.services.is_empty() {
             keys.insert(HEALTH_LABEL);

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 use weft_api::Cidr;
+use weft_api::docker_ports::PortRange;
 use weft_dns::{Clients, FixedNames, Name};
 use weft_gossip::Kind;
 use weft_router::frames::macs::bindings::BindingView;
@@ -36,6 +37,7 @@ use crate::counted::{Counted, Step};
 use crate::exposure::Exposure;
 use crate::gateways::{Roles, floating};
 use crate::kernel::Kernel;
+use crate::kubernetes::Cluster;
 use crate::mesh::Mesh;
 use crate::objects::{outside_name, service};
 use crate::pairing::Pairing;
@@ -155,6 +157,19 @@ impl Derived {
         addresses.extend(config.dns.as_ref().map(|dns| IpAddr::from(*dns.listen.ip())));
         addresses.extend(kernel.desired.gateways.iter().filter_map(|instance| Some(instance.gateway.inner()?.addr())));
         addresses
+    }
+
+    /// Returns the ports that this host publishes for CNI containers, by the address that they lead to. Returns none in
+    /// Kubernetes, whose egress policies see the pod behind such a port.
+    pub(crate) fn cni_ports(&self, cluster: &Cluster) -> BTreeMap<IpAddr, Vec<PortRange>> {
+        if cluster.is_node() {
+            return BTreeMap::new();
+        }
+        let mut ports = BTreeMap::<_, Vec<_>>::new();
+        for port in self.host_ports.iter().flatten() {
+            ports.entry(port.target.addr()).or_default().push(port.range());
+        }
+        ports.into_iter().map(|(target, singles)| (target, PortRange::join(singles))).collect()
     }
 
     /// Keeps a neighbour's connection closed until the policies that are known now are in force.
@@ -518,6 +533,7 @@ impl Peer {
             self.derived.selectors.changes(),
             self.derived.host_addresses.changes() + self.derived.docker_subnets.changes(),
             self.derived.host_ports.changes(),
+            self.containers.endpoints.path_changes + u64::from(self.kernel.has_applied(Part::Containers, 1)),
             self.derived.quarantines.ports.changes(),
             self.kernel.desired.ranges.version(),
             u64::from(self.derived.grace_until.is_none()),

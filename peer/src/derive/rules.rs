@@ -3,14 +3,15 @@
 //! Invariant: what is built here depends on the fields of [`Sources`] alone, so building it twice changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use weft_api::docker_ports::PortRange;
 use weft_gossip::Kind;
 use weft_rules::policy::{Host, Interface};
 use weft_rules::service::Publishing;
 use weft_rules::{
     ByHost, ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows,
-    Links, PolicyRules, ServiceRules,
+    Links, Part, PolicyRules, PublishedRules, ServiceRules,
 };
 use weft_wire::Network;
 
@@ -97,6 +98,11 @@ impl Sources<'_> {
         let had_services = self.services.ever_had_tables();
 
         desired.policies.set(self.policy_rules());
+        // The table of an earlier run stays until Docker's ports are known.
+        let policies = &self.derived.selectors.policies;
+        if self.containers.endpoints.docker_ports.is_some() || policies.is_empty() && desired.policies.is_complete {
+            desired.published.set(self.published_rules());
+        }
 
         let ports = self.container_ports(host_services.host.as_ref());
         let return_routes = ports.values().filter_map(|port| port.return_routes.as_ref()).flatten();
@@ -155,33 +161,68 @@ impl Sources<'_> {
     }
 
     fn policy_rules(&self) -> PolicyRules {
-        let is_complete = self.derived.has_caught_up || self.derived.grace_until.is_none();
-        let policies = self.derived.selectors.policies.clone();
-        if policies.is_empty() {
+        let knows_links = self.kernel.has_applied(Part::Containers, 1);
+        let is_complete = self.derived.has_caught_up && knows_links || self.derived.grace_until.is_none();
+        let selectors = &self.derived.selectors;
+        let namespaces = self.cluster.namespaces();
+        let (starting, gate) = self.containers.starting(selectors, &namespaces);
+        if selectors.policies.is_empty() && gate.is_none() {
             return PolicyRules { is_complete, ..PolicyRules::default() };
         }
-        let interfaces = self.containers.endpoints.interfaces().map(|interface| Interface {
+
+        let (mut interfaces, on_other_bridges) = self.containers.on_other_bridges();
+        interfaces.extend(self.containers.endpoints.interfaces().map(|interface| Interface {
             container: interface.container.to_string(),
             port: interface.port.clone(),
-            mac: interface.mac,
+            mac: Some(interface.mac),
             addresses: interface.addresses.clone(),
             is_up: interface.is_up(),
-        });
-        let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
+        }));
+        let ingress = self.services.all_ingress(&selectors.services, self.mesh);
         PolicyRules {
-            policies,
-            namespaces: self.cluster.namespaces(),
-            containers: self.containers.all(),
+            policies: selectors.policies.clone(),
+            namespaces,
+            containers: self.containers.all_with(on_other_bridges),
             host: Host {
                 addresses: self.derived.own_addresses(self.config, self.exposure, self.kernel),
                 mac: self.mesh.name().to_mac(),
                 ingress: ingress.into_iter().map(|(_, addr)| addr).collect(),
-                interfaces: interfaces.collect(),
+                interfaces,
                 registered: ByHost::new(self.mesh.macs().bindings().by_location().cloned()),
                 quarantined: BTreeSet::clone(&self.derived.quarantines.ports),
+                starting,
+                published: self.published_ports(),
             },
+            gate,
             is_complete,
         }
+    }
+
+    /// Returns the ports that engines and weft's services publish at this host's addresses.
+    fn published_ports(&self) -> Vec<PortRange> {
+        let of_docker = self.containers.endpoints.docker_ports.iter().flatten().flat_map(|ports| &ports.ranges);
+        let mut ranges = Vec::from_iter(of_docker.copied());
+        ranges.extend(self.derived.cni_ports(self.cluster).into_values().flatten());
+        for service in self.services.published() {
+            let addresses = match service.publication().and_then(|publication| publication.address) {
+                Some(floating) => vec![floating],
+                None => vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()],
+            };
+            for port in service.published_ports() {
+                let at = addresses.iter().map(|addr| SocketAddr::new(*addr, port.port));
+                ranges.extend(at.map(|at| PortRange::single(port.protocol, at, port.target)));
+            }
+        }
+        ranges
+    }
+
+    fn published_rules(&self) -> PublishedRules {
+        let policies = &self.derived.selectors.policies;
+        let containers = if policies.is_empty() { Vec::new() } else { self.containers.with_docker_ports() };
+        if containers.is_empty() {
+            return PublishedRules::default();
+        }
+        PublishedRules { policies: policies.clone(), namespaces: self.cluster.namespaces(), containers }
     }
 
     fn gateway_rules(&self, local_backends: BTreeSet<IpAddr>) -> GatewayRules {
@@ -207,10 +248,18 @@ impl Sources<'_> {
         let publishing = if self.objects.ever_had(Kind::Service) { publishing } else { None };
         let needs_labels =
             !self.derived.selectors.gateways.is_empty() || publishing.is_some_and(|host| !host.services.is_empty());
+        let namespaces = self.cluster.namespaces();
         let mut ports = BTreeMap::new();
         for interface in self.containers.endpoints.interfaces() {
             let network = interface.key.map(|(network, _)| network);
-            let mut port = ContainerPort { network, mac: interface.mac, routes: None, return_routes: None };
+            let mut port = ContainerPort {
+                network,
+                mac: interface.mac,
+                routes: None,
+                return_routes: None,
+                closed_links: self.containers.closed_links(interface, &self.derived.selectors, &namespaces),
+                awaits_labels: self.containers.endpoints.awaits_labels(&interface.container),
+            };
             if interface.is_routed(self.config) && (had_gateways || publishing.is_some()) {
                 let labels = if needs_labels { self.containers.labels(&interface.container) } else { None };
                 let addresses = &interface.addresses;

@@ -15,6 +15,7 @@ use weft_api::service::SetHealth;
 use weft_api::{Cidr, ContainerId, restart, types as api};
 use weft_dns::Filter;
 use weft_ipam::RequestId;
+use weft_rules::gateway::Gateway;
 use weft_rules::policy::Policy;
 use weft_wire::NetworkKey;
 
@@ -336,7 +337,14 @@ impl EndpointCommands<'_> {
         let is_selected = self.objects.all::<Policy>().chain(of_cluster).any(|policy| {
             policy.isolates() && labels.as_ref().is_none_or(|labels| policy.selects(labels, &namespaces))
         });
-        if is_selected { Enforce::Policies } else { Enforce::No }
+        let is_of_docker = Owner::of(container.as_str()) == Owner::DockerEndpoint;
+        if is_selected {
+            Enforce::Policies
+        } else if is_of_docker && self.objects.all::<Gateway>().next().is_some() {
+            Enforce::Gateways
+        } else {
+            Enforce::No
+        }
     }
 
     /// Overrides the health that a local container's engine reports. The reply carries the container's addresses.

@@ -27,6 +27,7 @@ use std::time::Instant;
 use tracing::{debug, warn};
 use weft_api::ContainerId;
 use weft_api::cni::CniSettings;
+use weft_api::docker_ports::{DockerPorts, PortRange};
 use weft_api::endpoint::{self as api, Owner};
 use weft_api::types::{Bind, ENDPOINT_PREFIX};
 use weft_router::networks::Networks;
@@ -63,6 +64,10 @@ pub(crate) struct Endpoints {
     edited: BTreeSet<String>,
     /// The services that the labels of Docker's containers declare, whether those run or not.
     pub(crate) docker_services: Counted<BTreeSet<String>>,
+    /// The ports that Docker publishes; `None` until its plugin has reported them.
+    pub(crate) docker_ports: Option<Vec<DockerPorts>>,
+    /// The number of changes of the `docker_ports`, and of the ports that are starting or have settled.
+    pub(crate) path_changes: u64,
     /// This host's scope, if it has one.
     pub(crate) scope: Option<Scope>,
 }
@@ -294,8 +299,56 @@ impl Endpoints {
     /// Stores the kernel's list of ports. Returns whether the set of ports that pass BIG TCP has changed.
     pub(crate) fn set_ports(&mut self, ports: Ports) -> bool {
         let is_new = self.ports.as_ref().is_none_or(|before| before.big_tcp != ports.big_tcp);
+        let is_same = |before: &Ports| {
+            before.starting == ports.starting
+                && before.settled == ports.settled
+                && before.awaits_adoption == ports.awaits_adoption
+        };
+        self.path_changes += u64::from(!self.ports.as_ref().is_some_and(is_same));
         self.ports = Some(ports);
         is_new
+    }
+
+    /// Returns the interfaces that are about to be created, or whose containers have just started.
+    pub(crate) fn starting(&self) -> impl Iterator<Item = &Interface> {
+        self.interfaces().filter(|interface| {
+            self.ports.as_ref().is_some_and(|ports| interface.is_expected() || ports.starting.contains(&interface.port))
+        })
+    }
+
+    /// Returns whether a container starts on one of Docker's bridges, and has no record yet.
+    pub(crate) fn awaits_adoption(&self) -> bool {
+        self.ports.as_ref().is_some_and(|ports| ports.awaits_adoption)
+    }
+
+    /// Returns the engines' ports that are too old to belong to a starting container.
+    pub(crate) fn settled_ports(&self) -> BTreeSet<String> {
+        self.ports.as_ref().map(|ports| ports.settled.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a container's engine has yet to report its labels.
+    pub(crate) fn awaits_labels(&self, id: &ContainerId) -> bool {
+        self.get(id.as_str()).is_some_and(|record| record.labels.are_awaited())
+    }
+
+    /// Replaces the ports that Docker publishes, and has the containers rebuilt whose ports have changed.
+    fn set_docker_ports(&mut self, all: &[DockerPorts]) {
+        let before = self.docker_ports.replace(all.to_vec());
+        self.path_changes += u64::from(before.as_deref() != Some(all));
+        let before = before.unwrap_or_default();
+        let ended = before.iter().filter(|ports| !all.contains(ports));
+        for id in ended.chain(all.iter().filter(|ports| !before.contains(ports))).flat_map(|ports| &ports.records) {
+            if let Some(record) = self.records.get(key(id.as_str())) {
+                self.edited.extend(record.interfaces.iter().map(|interface| interface.container.to_string()));
+            }
+        }
+    }
+
+    /// Returns the ports that Docker publishes for a container.
+    pub(crate) fn docker_ports_of(&self, id: &ContainerId) -> &[PortRange] {
+        let mut all = self.docker_ports.iter().flatten();
+        let found = all.find(|ports| ports.records.iter().any(|record| key(record.as_str()) == key(id.as_str())));
+        found.map_or(&[], |ports| &ports.ranges)
     }
 
     /// Removes the interfaces whose ports are missing, unless they are about to be created.

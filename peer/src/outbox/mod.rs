@@ -65,6 +65,8 @@ pub(crate) enum Enforce {
     Policies,
     /// The policies, after a change that all other hosts get as well.
     SharedPolicies,
+    /// The gate and the routes of a container that may use a gateway. The command succeeds whatever becomes of them.
+    Gateways,
     /// The host's addresses and their rules. An address that is not saved or that the kernel refuses is taken back.
     Exposure,
     /// The removal of the links of a network that was left. The command succeeds whatever becomes of that.
@@ -113,7 +115,12 @@ impl Outbox {
                 kernel.desired.policies.touch()
             }
             Enforce::Exposure if !kernel.errors(Part::Filter).is_empty() => kernel.desired.filter.touch(),
-            Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
+            Enforce::No
+            | Enforce::Policies
+            | Enforce::SharedPolicies
+            | Enforce::Gateways
+            | Enforce::Exposure
+            | Enforce::Removal => {}
         }
         let ticket = self.ticket();
         self.hold(ticket, ReplyData::Done, save, enforce);
@@ -228,7 +235,9 @@ impl Reply {
             Some(why) if !is_applied && self.enforce == Enforce::SharedPolicies => Some(Err(Failure::unavailable(
                 format!("the change is stored and passed on, but not yet in force: {why}"),
             ))),
-            Some(why) if self.enforce != Enforce::Removal => Some(Err(self.enforce.failure(&why))),
+            Some(why) if !matches!(self.enforce, Enforce::Gateways | Enforce::Removal) => {
+                Some(Err(self.enforce.failure(&why)))
+            }
             Some(_) | None => Some(disk_result),
         }
     }
@@ -239,6 +248,7 @@ impl Enforce {
         match self {
             Self::No => &[],
             Self::Policies | Self::SharedPolicies => &[Part::Policies],
+            Self::Gateways => &[Part::Policies, Part::Containers],
             Self::Removal => &[Part::Links],
             Self::Exposure => &[Part::Links, Part::Filter],
         }
@@ -246,14 +256,14 @@ impl Enforce {
 
     fn subject(self) -> Subject {
         match self {
-            Self::No | Self::Policies | Self::SharedPolicies | Self::Removal => Subject::Host,
+            Self::No | Self::Policies | Self::SharedPolicies | Self::Gateways | Self::Removal => Subject::Host,
             Self::Exposure => Subject::Exposed,
         }
     }
 
     fn failure(self, why: &str) -> Failure {
         match self {
-            Self::No | Self::Exposure | Self::Removal => Failure::unavailable(why),
+            Self::No | Self::Gateways | Self::Exposure | Self::Removal => Failure::unavailable(why),
             Self::Policies => Failure::unavailable(format!("this host cannot enforce policies: {why}")),
             Self::SharedPolicies => Failure::unavailable(format!(
                 "the change is stored and passed on, but this host cannot enforce policies: {why}; `weft check` tells whether the other hosts can"

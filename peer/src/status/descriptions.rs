@@ -1,14 +1,12 @@
 //! Describes the policies, gateways and services of a snapshot in the API's types, with what is wrong with them. This
 //! takes time in proportion to objects times containers, so the host runs it outside the event loop.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::gateway::GatewayInfo;
-use weft_api::policy::{DeniedBy, PolicyInfo};
+use weft_api::policy::PolicyInfo;
 use weft_api::service::ServiceStatus;
-use weft_rules::policy::{Container, ContainerList, Denied, Packet, PolicyId, Verdict, compile};
+use weft_rules::policy::ContainerList;
 use weft_rules::service::{ServiceBackends, address_conflict_warning, balance};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
@@ -30,68 +28,6 @@ impl PolicyView {
             containers: selected.flat_map(|container| container.addresses.iter().copied()).collect(),
             manifest: policy.to_json(),
         }
-    }
-
-    /// Returns the containers that can bypass their policies.
-    pub fn bypasses(&self) -> Bypasses {
-        let found =
-            self.containers.iter().filter_map(|container| Bypass::of(&container.addresses, container.labels.as_ref()?));
-        let mut all = Bypasses::default();
-        all.containers.extend(found);
-        all
-    }
-
-    /// Returns, for each of these packets, the policies that deny the connection that it opens, on whichever hosts its
-    /// ends are.
-    pub fn denials(&self, packets: &[Packet]) -> Vec<Vec<DeniedBy>> {
-        if packets.is_empty() {
-            return Vec::new();
-        }
-        let ends: BTreeSet<IpAddr> = packets.iter().flat_map(|packet| [packet.from, packet.to]).collect();
-        // Only containers with a port are judged, so each end gets one, as if it were on this host.
-        let containers: Vec<Container> = self
-            .containers
-            .iter()
-            .map(|container| {
-                let is_end = container.addresses.iter().any(|addr| ends.contains(addr));
-                Container { port: if is_end { Some(String::new()) } else { None }, ..Container::clone(container) }
-            })
-            .collect();
-        let policies = self.policies.iter().map(|entry| entry.policy.as_ref());
-        let verdicts = compile(policies, &containers, &self.namespaces).with_outside(self.outside.clone());
-
-        let local: BTreeSet<IpAddr> = self
-            .containers
-            .iter()
-            .filter(|container| container.port.is_some())
-            .flat_map(|container| container.addresses.iter().copied())
-            .collect();
-        packets
-            .iter()
-            .map(|packet| match verdicts.judge(packet) {
-                Verdict::Denied(denied) if !self.is_between_host_and_local(packet, &local) => {
-                    denied.iter().map(denied_by).collect()
-                }
-                Verdict::Denied(_) | Verdict::Allowed => Vec::new(),
-            })
-            .collect()
-    }
-
-    /// Returns whether a packet goes between this host and one of its `local` containers, which policies always allow.
-    fn is_between_host_and_local(&self, packet: &Packet, local: &BTreeSet<IpAddr>) -> bool {
-        let is_to_host = local.contains(&packet.from) && self.host.contains(&packet.to);
-        // A packet from an ingress address is forwarded, and not the host's own.
-        let is_from_host = local.contains(&packet.to)
-            && self.host.contains(&packet.from)
-            && !self.outside.ingress.contains(&packet.from);
-        is_to_host || is_from_host
-    }
-}
-
-fn denied_by(denied: &Denied) -> DeniedBy {
-    DeniedBy {
-        direction: denied.direction.label().to_owned(),
-        policies: denied.policies.iter().map(PolicyId::to_string).collect(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Queries of a peer. [`Status`] borrows the peer's parts, and combines their data in the API's types.
 
+mod closed_paths;
+mod connections;
 mod default_ranges;
 mod descriptions;
 mod directory;
@@ -30,6 +32,8 @@ use weft_rules::service::Service;
 use weft_rules::{Part, Subject, Tracker};
 use weft_wire::{Network, NetworkKey, PeerName};
 
+pub(crate) use self::closed_paths::ClosedPorts;
+pub use self::connections::Judge;
 pub use self::directory::Directory;
 pub use self::report::Counters;
 pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::policy::OUTSIDE_LABEL;
-use weft_api::service::Protocol;
 use weft_rules::policy::{Container, Outside, Packet, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
 use weft_rules::service::Service;
 
@@ -57,10 +56,7 @@ impl Status<'_> {
         };
 
         for port in service.published_ports() {
-            let protocol = match port.protocol {
-                Protocol::Tcp => PolicyProtocol::Tcp,
-                Protocol::Udp => PolicyProtocol::Udp,
-            };
+            let protocol = PolicyProtocol::from(port.protocol);
             for to in backends.iter().flat_map(|backend| &backend.addresses) {
                 if let Some(policies) =
                     groups.iter().find_map(|group| denying_policies(&verdicts, group, *to, (protocol, port.target)))

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::docker_ports::PortRange;
 use weft_api::gateway::Carrier;
-use weft_api::policy::Source;
+use weft_api::policy::{HostAddresses, Source};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_rules::gateway::Gateway;
 use weft_rules::policy::{Container, ContainerList, Namespaces, Outside, Policy};
 use weft_rules::service::Service;
 use weft_rules::{Part, ServiceRules, Subject};
+use weft_wire::PeerName;
 
 use super::Status;
 use crate::gateways::floating;
@@ -32,8 +34,23 @@ pub struct PolicyView {
     pub containers: ContainerList,
     /// The labels of Kubernetes namespaces.
     pub namespaces: Arc<Namespaces>,
-    /// This host's addresses, which its own containers always reach.
-    pub host: BTreeSet<IpAddr>,
+    /// The addresses of the network interfaces of all hosts.
+    pub hosts: HostAddresses,
+    pub(super) us: PeerName,
+    /// All addresses of this host, which its own containers always reach.
+    pub(super) host: BTreeSet<IpAddr>,
+    /// The ports that Docker and weft publish on this host.
+    pub(super) published: Vec<PortRange>,
+    /// The services that publish ports.
+    pub(super) services: Vec<Arc<Service>>,
+    /// The ingress addresses, each with its host and that host's nickname.
+    pub(super) ingress: Vec<(PeerName, String, IpAddr)>,
+    /// The local containers for which Docker or CNI publishes ports.
+    pub(super) engine_ports: Vec<(Container, Vec<PortRange>)>,
+    /// The ports that local containers have on other bridges.
+    pub(super) on_other_bridges: Vec<Arc<Container>>,
+    /// The containers of each other host.
+    pub(super) remote: BTreeMap<PeerName, Arc<Vec<Arc<Container>>>>,
     /// The ingress addresses and ranges that distinguish outside clients from containers.
     pub outside: Outside,
     /// The reason why policies are not in force on this host, if they are not.
@@ -118,8 +135,26 @@ impl Status<'_> {
         });
         let mut policies: Vec<PolicyInForce> = applied.chain(of_cluster).collect();
         policies.sort_by(|a, b| a.policy.id.cmp(&b.policy.id));
+        let us = self.mesh.name();
+        let infos = self.mesh.links().info().iter().chain([(&us, self.mesh.info())]);
+        let (_, on_other_bridges) = self.containers.on_other_bridges();
+        let services = &self.derived.selectors.services;
+        let ingress = self.services.all_ingress(services, self.mesh).into_iter();
+        let mut engine_ports = self.containers.with_docker_ports();
+        for (target, ranges) in self.derived.cni_ports(self.cluster) {
+            let container = self.containers.local().find(|container| container.addresses.contains(&target));
+            engine_ports.extend(container.map(|container| (Container::clone(container), ranges)));
+        }
         PolicyView {
             policies,
+            hosts: infos.map(|(host, info)| (*host, info.interface_addresses.clone())).collect(),
+            us,
+            published: self.kernel.desired.policies.host.published.clone(),
+            services: services.iter().filter(|service| service.publication().is_some()).cloned().collect(),
+            ingress: ingress.map(|(host, addr)| (host, self.mesh.nickname(host).to_owned(), addr)).collect(),
+            engine_ports,
+            on_other_bridges,
+            remote: self.containers.by_host(),
             containers: self.containers.all(),
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),

@@ -202,7 +202,9 @@ impl Status<'_> {
         let mesh = self.mesh;
         let selectors = &self.derived.selectors;
         let mut warnings = self.warnings.lasting.clone();
-        for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges, Part::Fence] {
+        for part in
+            [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges, Part::Fence, Part::Published]
+        {
             warnings.extend(self.kernel.errors(part).iter().filter_map(|error| kernel_warning(part, error)));
         }
         warnings.dedup();
@@ -210,7 +212,8 @@ impl Status<'_> {
         warnings.extend(self.hosts_in_exposed_subnets(now));
         warnings.extend(self.policy_warning());
         warnings.extend(self.objects.warnings(mesh));
-        warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
+        warnings.extend(self.containers.warnings(selectors));
+        warnings.extend(self.closed_paths());
         warnings.extend(self.containers.project_networks.warnings(mesh));
         warnings.extend(self.containers.compose_services.warnings(&self.containers.project_networks, self.homes, mesh));
         let blocked =

@@ -13,6 +13,7 @@ use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
 
 use crate::project_faults::ProjectFault;
+use crate::status::ClosedPorts;
 
 /// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
 /// readable in a large network.
@@ -277,8 +278,12 @@ pub(crate) enum Warning {
         if *is_of_cluster { "such a rule accepts nothing, or denies everything" } else { "it allows nothing" }
     )]
     PolicyNotUnderstood { id: String, is_of_cluster: bool, why: String },
-    #[error("{why}")]
-    PolicyBypass { address: IpAddr, why: String },
+    #[error("policies close {}, which Docker publishes for {container}: {}", ports.names(), ports.remedy())]
+    DockerPortClosed { container: String, ports: ClosedPorts },
+    #[error(
+        "the interface {link} of {container} is closed, because a policy isolates that container and the interface leads to no bridge of this host, so that weft cannot filter it: take the container off that network, or leave it out of the policy"
+    )]
+    InterfaceClosed { container: String, link: String },
 
     // Containers
     #[error(

@@ -5,7 +5,8 @@ use weft_api::policy::{DeniedFlow, SPOOFED};
 use crate::nft::{Element, Value, protocol};
 use crate::policy::{Container, PolicyProtocol};
 
-/// The sets of [`TABLE`](super::TABLE) that count denied flows, one for each IP version.
+/// The sets that count denied flows, one for each IP version. Both [`TABLE`](super::TABLE) and
+/// [`PUBLISHED_TABLE`](super::PUBLISHED_TABLE) have them.
 pub const DENIED_SETS: [&str; 2] = ["denied_ip", "denied_ip6"];
 /// The sets of the table of policies that count spoofed frames, one for each IP version.
 pub const SPOOFED_SETS: [&str; 2] = ["spoofed_ip", "spoofed_ip6"];

@@ -175,6 +175,15 @@ impl PolicyProtocol {
     }
 }
 
+impl From<weft_wire::Protocol> for PolicyProtocol {
+    fn from(protocol: weft_wire::Protocol) -> Self {
+        match protocol {
+            weft_wire::Protocol::Tcp => Self::Tcp,
+            weft_wire::Protocol::Udp => Self::Udp,
+        }
+    }
+}
+
 impl FromStr for PolicyProtocol {
     type Err = ManifestError;
 
@@ -295,6 +304,14 @@ impl Policy {
     /// container as a peer, so a cluster-wide policy isolates it in both directions.
     pub(crate) fn restricts_unlabelled(&self, direction: Direction) -> bool {
         self.restricts(direction) || (self.id.is_of_cluster() && self.isolates())
+    }
+
+    /// Returns whether the policy isolates a container in a direction. Its labels are `None` while they are unknown.
+    pub fn isolates_container(&self, labels: Option<&Labels>, direction: Direction, namespaces: &Namespaces) -> bool {
+        match labels {
+            Some(labels) => self.restricts(direction) && self.selects(labels, namespaces),
+            None => self.restricts_unlabelled(direction),
+        }
     }
 
     /// Returns whether the policy selects a container with these labels.

@@ -7,7 +7,7 @@
 //!
 //! A container that no policy selects may receive and send anything. One that is selected for ingress or egress is
 //! isolated in that direction: only traffic allowed by one of its policies passes. Each host filters in the kernel at
-//! its own containers' ports, so both the sender's and the receiver's policies must allow a connection.
+//! all ports of its own containers, so both the sender's and the receiver's policies must allow a connection.
 //!
 //! A `ClusterNetworkPolicy` has ordered rules that accept, deny or pass on. Those of the tier `Admin` are evaluated
 //! before the policies of namespaces, and those of `Baseline` after them, for containers that they do not isolate.
@@ -35,6 +35,7 @@ pub(crate) use manifest::CLUSTER_KIND;
 pub use manifest::{Direction, KIND, Policy, PolicyProtocol};
 pub use published_labels::{NegatedKeys, label_keys};
 pub use selector::{Labels, Namespaces, namespace};
-pub use table::{Builder, Host, Interface, PolicyRules, TABLE};
+pub(crate) use table::OTHER_PORTS;
+pub use table::{Builder, Host, Interface, PUBLISHED_TABLE, PolicyRules, PublishedRules, TABLE};
 pub use verdicts::openings::{End, Opening, Relabelled, openings};
 pub use verdicts::{Denied, Outside, Packet, Verdict, Verdicts, compile};

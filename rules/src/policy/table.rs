@@ -1,8 +1,8 @@
 //! The nftables table that enforces policies.
 //!
-//! It hooks into the bridges, so it applies equally to local, remote and fast-datapath frames, and identifies a
-//! container by its port rather than by an address that it could change. It needs no connection tracking, which some
-//! kernels lack for bridges:
+//! It hooks into all bridges of the host, so it applies equally to local, remote and fast-datapath frames, and to those
+//! on an engine's own bridges. It identifies a container by its ports rather than by an address that it could change.
+//! It needs no connection tracking, which some kernels lack for bridges:
 //!
 //! ```text
 //!   TCP               only the first segment is judged: without it there is no connection
@@ -28,6 +28,7 @@ mod blocks;
 mod isolation;
 mod members;
 mod outside;
+mod published;
 mod spoofing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,15 +37,20 @@ use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::docker_ports::PortRange;
 use weft_wire::{MacAddr, Network};
 
 use self::isolation::Isolation;
+pub use self::published::{PUBLISHED_TABLE, PublishedRules};
 use crate::ByHost;
-use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId};
+use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId, Type};
 use crate::policy::{Container, ContainerList, Direction, Namespaces, Policy};
+use crate::tables::gate::Gate;
 
 /// The id of the nftables table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
+/// The name of the set [`Host::other_ports`].
+pub(crate) const OTHER_PORTS: &str = "other_ports";
 
 /// The inputs from which the nftables table of policies is built. Without policies there is no table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,10 +59,12 @@ pub struct PolicyRules {
     pub policies: Vec<Arc<Policy>>,
     /// The labels of Kubernetes namespaces.
     pub namespaces: Arc<Namespaces>,
-    /// The containers of all hosts.
+    /// The containers of all hosts, and an entry for each port that a local one has on a bridge that is not weft's.
     pub containers: ContainerList,
     /// This host's addresses and interfaces.
     pub host: Host,
+    /// The gate for starting containers, while there are any. A gateway needs it too, even without policies.
+    pub gate: Option<Gate>,
     /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is, and the
     /// part does not count as applied. If there is no such table, the new one is written at once.
     pub is_complete: bool,
@@ -78,6 +86,19 @@ pub struct Host {
     /// The ports that are closed in both directions, because other hosts may still take their containers for the former
     /// holders of their addresses.
     pub quarantined: BTreeSet<String>,
+    /// The engines' ports of the containers that have just started. The host's own packets are not exempt there,
+    /// since they may be those of Docker's proxy, for a port that is not known yet.
+    pub starting: BTreeSet<String>,
+    /// The ports that Docker and weft publish at the host's addresses. They do not count as the host's own.
+    pub published: Vec<PortRange>,
+}
+
+impl Host {
+    /// Returns the set of the ports that the host's containers have on bridges that are not weft's.
+    pub(crate) fn other_ports(&self) -> Set {
+        let others = self.interfaces.iter().filter(|interface| !interface.is_on_weft());
+        Set::new([Type::Ifname]).with_keys(others.map(|interface| &interface.port))
+    }
 }
 
 /// An interface of a local container.
@@ -87,12 +108,18 @@ pub struct Interface {
     pub container: String,
     /// The name of the host's end of the interface.
     pub port: String,
-    /// The interface's MAC.
-    pub mac: MacAddr,
+    /// The MAC under which the interface is registered; `None` if it leads to a bridge that is not weft's.
+    pub mac: Option<MacAddr>,
     /// The interface's addresses.
     pub addresses: Vec<IpAddr>,
     /// True if the interface exists already, and so may have open flows.
     pub is_up: bool,
+}
+
+impl Interface {
+    const fn is_on_weft(&self) -> bool {
+        self.mac.is_some()
+    }
 }
 
 /// An incremental builder of the table of policies, which recomputes only what a changed container or policy affects.
@@ -149,7 +176,7 @@ impl Builder {
         }
 
         let mut table = self.base.clone();
-        base::add_host_addresses(&mut table, &rules.host.addresses);
+        base::add_host(&mut table, &rules.host);
         spoofing::add_registered(&mut table, rules);
         outside::add_sets(&mut table, &rules.host);
         self.isolation.add_to(&mut table);

@@ -1,5 +1,6 @@
 //! The meaning of policies: whether they allow a connection, and which of them deny it.
 
+pub(super) mod clients;
 pub(super) mod openings;
 
 use std::collections::BTreeSet;
@@ -66,6 +67,21 @@ pub struct Denied {
     pub policies: Vec<PolicyId>,
 }
 
+/// The other end of a container's connection, as policies see it.
+struct OtherEnd<'a> {
+    /// The end's address, or a subnet whose addresses no `ipBlock` tells apart.
+    subnet: Cidr,
+    /// The labels of the containers that have the address.
+    labels: Vec<&'a Labels>,
+    is_outside: bool,
+}
+
+impl OtherEnd<'_> {
+    const fn outside(subnet: Cidr) -> Self {
+        Self { subnet, labels: Vec::new(), is_outside: true }
+    }
+}
+
 /// Prepares the evaluation of these policies for the containers that have a port on a bridge.
 pub fn compile<'a>(
     policies: impl IntoIterator<Item = &'a Policy>,
@@ -119,9 +135,30 @@ impl Verdicts {
     fn denial<'a>(
         &self,
         own: &Container,
-        mut policies: impl Iterator<Item = &'a Policy>,
+        policies: impl Iterator<Item = &'a Policy>,
         direction: Direction,
         packet: &Packet,
+    ) -> Option<Denied> {
+        let addr = match direction {
+            Direction::Ingress => packet.from,
+            Direction::Egress => packet.to,
+        };
+        let other = OtherEnd {
+            subnet: Cidr::of(addr, u8::MAX),
+            labels: self.containers_at(addr).filter_map(|container| container.labels.as_ref()).collect(),
+            is_outside: self.outside.contains(addr) && self.containers_at(addr).next().is_none(),
+        };
+        self.decide(own, policies, direction, &other, packet.port)
+    }
+
+    /// Does the work of [`Self::denial`], once the other end is known.
+    fn decide<'a>(
+        &self,
+        own: &Container,
+        mut policies: impl Iterator<Item = &'a Policy>,
+        direction: Direction,
+        other: &OtherEnd<'_>,
+        port: Option<(PolicyProtocol, u16)>,
     ) -> Option<Denied> {
         let Some(labels) = &own.labels else {
             let is_isolated = policies.any(|policy| policy.restricts_unlabelled(direction));
@@ -131,7 +168,7 @@ impl Verdicts {
         let selecting: Vec<&Policy> =
             policies.filter(|policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces)).collect();
         for tier in selecting.chunk_by(|left, right| left.rank().0 == right.rank().0) {
-            match tier.iter().find_map(|policy| Some((policy, self.action(policy, labels, direction, packet)?))) {
+            match tier.iter().find_map(|policy| Some((policy, self.action(policy, labels, direction, other, port)?))) {
                 Some((_, Action::Accept)) => return None,
                 Some((policy, Action::Deny)) => return Some(Denied { direction, policies: vec![policy.id.clone()] }),
                 None if tier.iter().any(|policy| policy.rank().0 == Tier::Namespace) => {
@@ -143,33 +180,32 @@ impl Verdicts {
         None
     }
 
-    /// Returns the action of a policy's first rule that matches a packet, at a container with the labels `own_labels`.
-    fn action(&self, policy: &Policy, own_labels: &Labels, direction: Direction, packet: &Packet) -> Option<Action> {
-        let peer_addr = match direction {
-            Direction::Ingress => packet.from,
-            Direction::Egress => packet.to,
-        };
-        let peer_labels: Vec<&Labels> =
-            self.containers_at(peer_addr).filter_map(|container| container.labels.as_ref()).collect();
+    /// Returns the action of a policy's first rule that matches a connection, at a container with `own_labels`.
+    fn action(
+        &self,
+        policy: &Policy,
+        own_labels: &Labels,
+        direction: Direction,
+        other: &OtherEnd<'_>,
+        called: Option<(PolicyProtocol, u16)>,
+    ) -> Option<Action> {
         // Named ports are defined by the listener.
         let listeners = match direction {
             Direction::Ingress => &[own_labels][..],
-            Direction::Egress => &peer_labels,
+            Direction::Egress => &other.labels,
         };
 
         for PolicyRule { action, peers, ports } in policy.rules(direction) {
             let matches_peer = peers.is_empty()
                 || peers.iter().any(|peer| match &peer.ip_block {
-                    Some(block) => is_in_block(peer_addr, block),
-                    None if peer.is_outside() => {
-                        self.outside.contains(peer_addr) && self.containers_at(peer_addr).next().is_none()
-                    }
+                    Some(block) => is_in_block(other.subnet, block),
+                    None if peer.is_outside() => other.is_outside,
                     None => {
                         let selector = PeerSelector::new(policy, peer, action);
-                        peer_labels.iter().any(|labels| selector.selects(labels, &self.namespaces))
+                        other.labels.iter().any(|labels| selector.selects(labels, &self.namespaces))
                     }
                 });
-            if matches_peer && (ports.is_empty() || ports.iter().any(|port| is_to_port(packet, port, listeners))) {
+            if matches_peer && (ports.is_empty() || ports.iter().any(|port| is_to_port(called, port, listeners))) {
                 return Some(action);
             }
         }
@@ -185,12 +221,12 @@ fn last_address(cidr: Cidr) -> IpAddr {
     }
 }
 
-fn is_in_block(addr: IpAddr, block: &IpBlock) -> bool {
-    block.cidr.contains(addr) && !block.except.iter().any(|except| except.contains(addr))
+fn is_in_block(subnet: Cidr, block: &IpBlock) -> bool {
+    block.cidr.covers(subnet) && !block.except.iter().any(|except| except.covers(subnet))
 }
 
-fn is_to_port(packet: &Packet, port: &Port, listeners: &[&Labels]) -> bool {
-    let Some((protocol, number)) = packet.port else {
+fn is_to_port(called: Option<(PolicyProtocol, u16)>, port: &Port, listeners: &[&Labels]) -> bool {
+    let Some((protocol, number)) = called else {
         return false;
     };
     protocol == port.protocol

@@ -11,7 +11,7 @@ use weft_api::Cidr;
 
 use super::docker_bridges::DOCKER_PORT_PREFIX;
 use crate::nft::Field::{Daddr, Iifname, L4proto, Mark, Oifname, OriginalDaddr, OriginalDport, PacketType, Saddr};
-use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, Table, TableId, Type, protocol};
+use crate::nft::{Chain, Family, Hook, Ip, Rule, Set, TO_HOST, Table, TableId, Type, protocol};
 
 /// The name of the bridge, and of its Docker network.
 pub const BRIDGE: &str = "docker_gwbridge";
@@ -29,8 +29,6 @@ const REFUSE: &str = "refuse";
 const HAIRPIN: u32 = 0x1000_0000;
 /// The bit of the mark of a packet whose sender may use IPv6.
 const HAS_IPV6: u32 = 0x2000_0000;
-/// The [`PacketType`] of a frame to the host's own MAC.
-const TO_HOST: u8 = 0;
 /// The priority of the filters: before `br_netfilter` and the rules of Docker.
 const PRIORITY: i32 = -10;
 

@@ -12,6 +12,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
+use weft_api::docker_ports::PortRange;
 use weft_api::service::Protocol;
 
 use crate::nft::Field::{Daddr, DaddrType, Dport, Iifname, L4proto, Saddr, SaddrType};
@@ -41,6 +42,12 @@ pub struct HostPort {
 }
 
 impl HostPort {
+    /// Returns the port as a range of one.
+    pub fn range(&self) -> PortRange {
+        let any = Cidr::of(self.target.addr(), 0).subnet().addr();
+        PortRange::single(self.protocol, (self.addr.unwrap_or(any), self.port).into(), self.target_port)
+    }
+
     /// Returns whether the host reaches the port at 127.0.0.1. IPv6 cannot route its loopback address.
     pub fn is_on_loopback(&self) -> bool {
         self.target.addr().is_ipv4() && self.addr.is_none_or(|addr| addr.is_loopback())

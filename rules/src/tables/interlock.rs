@@ -7,8 +7,10 @@
 //! policies has no owner, because it must go on filtering while the router is down. Write this table after that one,
 //! and remove it before.
 
+use crate::PolicyRules;
 use crate::nft::Field::{self, Iifgroup, Iifname, Oifgroup, Oifname, Priority};
 use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
+use crate::policy::OTHER_PORTS;
 
 /// The id of the nftables table that drops frames which the policies have not stamped.
 ///
@@ -39,32 +41,40 @@ pub(crate) fn to_container() -> [Rule; 2] {
     [Rule::new().starts_with(Oifname, PORT_PREFIX), Rule::new().eq(Oifgroup, ADOPTED)]
 }
 
-/// Builds the interlock table, which is always the same.
-pub fn table() -> Table {
+/// Builds the interlock table, with the [gate](super::gate); `None` if there are no policies and no gate.
+pub fn table(rules: &PolicyRules) -> Option<Table> {
     let mut table = Table::new(TABLE);
     table.is_owned = true;
-    table.add_chain("forward_egress", egress_chain(Hook::Forward));
-    table.add_chain("input_egress", egress_chain(Hook::Input));
-    table.add_chain("forward_ingress", ingress_chain(Hook::Forward));
-    table.add_chain("output_ingress", ingress_chain(Hook::Output));
-    table
+    if !rules.policies.is_empty() {
+        table.add_set(OTHER_PORTS, rules.host.other_ports());
+        table.add_chain("forward_egress", egress_chain(Hook::Forward));
+        table.add_chain("input_egress", egress_chain(Hook::Input));
+        table.add_chain("forward_ingress", ingress_chain(Hook::Forward));
+        table.add_chain("output_ingress", ingress_chain(Hook::Output));
+    }
+    if let Some(gate) = &rules.gate {
+        gate.add_to(&mut table, &rules.host.addresses);
+    }
+    if table.chains.is_empty() { None } else { Some(table) }
 }
 
 fn egress_chain(hook: Hook) -> Chain {
-    Chain::filter(hook, -201, rules(EGRESS_STAMP, from_container(), Oifname))
+    Chain::filter(hook, -201, rules(EGRESS_STAMP, from_container(), [Iifname, Oifname]))
 }
 
 fn ingress_chain(hook: Hook) -> Chain {
-    Chain::filter(hook, -199, rules(INGRESS_STAMP, to_container(), Iifname))
+    Chain::filter(hook, -199, rules(INGRESS_STAMP, to_container(), [Oifname, Iifname]))
 }
 
-/// Returns the rules that check one stamp. `other` is the field with the port that is not the container's.
-fn rules(stamp: u32, [own, adopted]: [Rule; 2], other: Field) -> [Rule; 5] {
+/// Returns the rules that check one stamp. `port` is the field with the container's port, and `other` that with the
+/// frame's other port.
+fn rules(stamp: u32, [own, adopted]: [Rule; 2], [port, other]: [Field; 2]) -> [Rule; 6] {
     [
         Rule::new().eq(Priority, stamp).accept(),
         Rule::new().starts_with(other, RESOLVER_PREFIX).accept(),
         Rule::new().tcp_not_opening().accept(),
         own.drop(),
         adopted.drop(),
+        Rule::new().in_set([port], OTHER_PORTS).drop(),
     ]
 }

@@ -10,7 +10,7 @@ use crate::groups::{Member, assert_each_receives_only_its_own_network};
 use crate::projects::wait_for_text;
 
 #[test]
-fn policies_hold_between_hosts_and_towards_the_outside_and_dockers_ports_stay_open() {
+fn policies_hold_between_hosts_towards_the_outside_and_at_dockers_ports() {
     assert_policies_hold(&joined_hosts());
 }
 
@@ -31,7 +31,7 @@ pub(super) fn assert_policies_hold(bed: &Bed) {
     bed.wait_for_ping("node01", "web", "db");
     wait_for_text(bed, "node02", "docker exec proxy timeout 2 wget -qO- app", "web");
     wait_for_text(bed, "node02", "weft trace db app:80", "denied by ingress of default/web");
-    assert_eq!(bed.sh("node02", "curl -sm5 node01:8080"), "web\n");
+    assert_eq!(bed.sh("node02", "curl -sm2 node01:8080; echo code $?"), "code 28\n");
     assert_eq!(bed.sh("node01", &format!("curl -sm5 127.0.0.1:8080 {web}")), "web\nweb\n");
     wait_for_text(bed, "node01", "weft check", "all is well");
 
@@ -55,7 +55,9 @@ fn wefts_published_ports_obey_ingress_policies_on_the_backends_host_too() {
         bed.sh("node01", &format!("weft service add www --label role=web --port 80 --publish 8001:80 {mode}"));
         isolate(&bed, "web", "ingress: [from: [podSelector: {matchLabels: {weft.outside: \"true\"}}]]");
         wait_for_text(&bed, "node02", "curl -sm2 node01:8001", "web");
+        bed.sh("node02", "weft policy test 203.0.113.9 node01:8001");
         isolate(&bed, "web", "");
+        wait_for_text(&bed, "node02", "weft policy test 203.0.113.9 node01:8001", "denied by ingress of default/web");
         wait_for_text(&bed, "node02", "curl -sm2 node01:8001; echo code $?", "code 28");
     }
 }

@@ -215,33 +215,71 @@ fn labels_stay_until_an_attach_replaces_them_and_reports_the_change() {
 
 #[test]
 #[ignore = "needs root"]
-fn every_host_warns_of_a_second_interface_that_bypasses_a_policy() {
-    let (lab, _) = lab_with_roles("policy-bypass");
-    let plug = "ip link add side0 type bridge && ip link add side1 type veth peer name eth1 netns c4 && ip link set side1 master side0 && ip -n c4 address add 172.19.0.2/16 dev eth1 && ip -n c4 link set eth1 up";
-    lab.ok("host2", &["sh", "-c", plug]);
-    let warning = "also has 172.19.0.2/16 on side0";
-    let mentions_bypass = |host: &str, line: &str| {
-        let output = lab.exec(host, &["sh", "-c", &format!("{line} 2>&1")]).stdout;
-        (output.contains(warning), output)
-    };
-    let db = r#"echo '{ "metadata": { "name": "db" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } } } }' | weft policy apply -"#;
-    eventually("the other network is named", PROPAGATION_TIMEOUT, || {
-        let (is_named, output) = mentions_bypass("host1", db);
-        ensure(is_named, output)
-    });
-    for (host, line, expected) in [
-        ("host1", "weft policy test c1 c4:80", true),
-        ("host1", "weft trace c1 c4:80", true),
-        ("host2", "weft status", true),
-        ("host1", "weft policy test c1 c2:80", false),
-        ("host1", "weft policy test c4 c1:80", false),
-    ] {
-        let (is_named, output) = mentions_bypass(host, line);
-        assert_eq!(is_named, expected, "{line}: {output}");
+fn a_port_on_another_bridge_is_filtered_and_its_address_counts_for_one_container() {
+    let (lab, addresses) = lab_with_roles("policy-side");
+    lab.sh("host2", "ip link add side0 up type bridge");
+    for n in [3, 4] {
+        let pair = format!("ip link add side{n} up master side0 type veth peer name eth1 netns c{n}");
+        lab.sh(
+            "host2",
+            &format!("{pair} && ip -n c{n} address add 172.19.0.{n}/16 dev eth1 && ip -n c{n} link set eth1 up"),
+        );
     }
-    lab.ok("host2", &["ip", "link", "delete", "side1"]);
-    eventually("the warning ends with that network", PROPAGATION_TIMEOUT, || {
-        let (is_named, output) = mentions_bypass("host2", "weft status");
-        ensure(!is_named, output)
+    lab.wait_for_ping("c3", "172.19.0.4", PROPAGATION_TIMEOUT);
+    let admitting = |role| json!({ "podSelector": selector("role", "db"), "ingress": [{ "from": [{ "podSelector": selector("role", role) }] }] });
+    apply_policy(&lab, "host1", &admitting("nobody"));
+    eventually("the other bridge is closed", PROPAGATION_TIMEOUT, || lab.check_blocked("c3", "172.19.0.4"));
+    lab.assert_ping("c4", "172.19.0.3");
+    apply_policy(&lab, "host1", &admitting("web"));
+    lab.wait_for_ping("c3", "172.19.0.4", PROPAGATION_TIMEOUT);
+
+    // The address of c1 is admitted, but does not become that of c3 when c3 takes it.
+    let stolen = &addresses[0][0];
+    lab.sh(
+        "c3",
+        &format!(
+            "ip address flush dev eth1 && ip address add {stolen}/32 dev eth1 && ip route add 172.19.0.4 dev eth1"
+        ),
+    );
+    let received = || lab.sh("c4", "grep -A1 ^Icmp: /proc/net/snmp");
+    eventually("the address is read again", PROPAGATION_TIMEOUT, || {
+        let tested = lab.exec("host2", &["weft", "policy", "test", "172.19.0.3", "172.19.0.4"]);
+        ensure(tested.stdout.contains("denied"), tested.stdout)
     });
+    let before = received();
+    lab.exec("c3", &["ping", "-c1", "-W1", "-I", stolen, "172.19.0.4"]);
+    assert_eq!(received(), before);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn an_interface_that_cannot_be_filtered_refuses_a_policy_or_is_closed() {
+    let (lab, _) = lab_with_roles("policy-macvlan");
+    lab.sh("host2", "ip link add lan0 up type veth peer name lan1 && ip link set lan1 up");
+    let plug = |n: u8| {
+        let link = format!("ip link add link lan0 name eth1 netns c{n} type macvlan mode bridge");
+        lab.sh(
+            "host2",
+            &format!("{link} && ip -n c{n} address add 172.19.0.{n}/16 dev eth1 && ip -n c{n} link set eth1 up"),
+        );
+    };
+    plug(3);
+    let policy = |role| json!({ "metadata": { "name": role }, "spec": { "podSelector": selector("role", role) } });
+    let apply = |role, flags| {
+        lab.exec("host1", &["sh", "-c", &format!("echo '{}' | weft policy apply {flags} -", policy(role))])
+    };
+    eventually("the policy is refused", PROPAGATION_TIMEOUT, || {
+        let said = apply("web", "--dry-run").stderr;
+        ensure(said.contains("selects c3 on host2, whose interface eth1"), said)
+    });
+    assert!(apply("web", "").any_failure().contains("cannot filter"));
+    assert_eq!(lab.ok("host1", &["weft", "policy", "list"]), "");
+
+    apply("db", "").success();
+    plug(4);
+    eventually("the interface is closed", PROPAGATION_TIMEOUT, || lab.check_blocked("c3", "172.19.0.4"));
+    lab.assert_ping("c4", "172.19.0.3");
+    assert!(lab.exec("host1", &["weft", "check"]).stdout.contains("the interface eth1 of c4 is closed"));
+    lab.ok("host1", &["weft", "policy", "remove", "db"]);
+    lab.wait_for_ping("c3", "172.19.0.4", PROPAGATION_TIMEOUT);
 }

@@ -159,6 +159,7 @@ impl World {
             | Part::Services
             | Part::Flows
             | Part::Ranges
+            | Part::Published
             | Part::Listeners => {}
         }
         None

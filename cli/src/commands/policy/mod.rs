@@ -4,24 +4,25 @@ mod budget;
 pub(crate) mod documents;
 pub(super) mod manifests;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use anyhow::{anyhow, bail, ensure};
+use anyhow::{anyhow, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use weft_api::bypass::{Bypass, Bypasses};
+use weft_api::Client;
 use weft_api::policy::{
     ApplyPolicies, DeniedBy, DeniedFlow, PolicyInfo, SPOOFED, Source, TestPolicies, TestedPolicies,
 };
-use weft_rules::policy::{Direction, Policy, PolicyId};
+use weft_rules::policy::{Policy, PolicyId};
 use weft_terminal::caller::{Caller, CommandResult, NotFoundError};
 use weft_terminal::output::{joined, lines};
 use weft_terminal::table::Table;
+use weft_wire::PeerName;
 
 use crate::commands::missed::MissedHosts;
-use crate::lookup::{Names, Resolved, host_instead_of_container_message};
+use crate::lookup::{Names, Resolved};
 
 /// Control which containers may talk to each other
 ///
@@ -80,10 +81,10 @@ pub struct ApplyPolicyArgs {
 /// Arguments of `policy test`.
 #[derive(Debug, Clone, Args)]
 pub struct TestPolicyArgs {
-    /// Name or address of the container that opens the connection
+    /// Name or address of the container that opens the connection, or the address of a client outside
     #[arg(value_name = "FROM")]
     pub from: String,
-    /// Name or address of the other container or a service, with the port; without a port, a ping is checked
+    /// Name or address of the other container, a service or a host, with the port; without a port, a ping is checked
     #[arg(value_name = "TO[:PORT[/udp]]", value_parser = destination)]
     pub to: Destination,
 }
@@ -175,8 +176,6 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> CommandRe
     if let Some(error) = in_force.ok().and_then(|all| all.trouble) {
         caller.output.note(&error);
     }
-    let bypasses = caller.client.bypasses().await.unwrap_or_default();
-    caller.print_notes(&bypass_notes(&bypasses, &policies, &applied.policies));
     MissedHosts::note(caller, "policies").await;
     caller.list(&applied.policies, &table(&applied.policies, caller.output.is_terminal()))
 }
@@ -187,8 +186,8 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> CommandRes
         from: IpAddr,
         to: IpAddr,
         denied: Vec<DeniedBy>,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        bypasses: Vec<Bypass>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        leads_to: Option<SocketAddr>,
     }
     let names = Names::read(&caller.client).await?;
     let from = names.addresses(&args.from).await?;
@@ -199,72 +198,38 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> CommandRes
             let (backends, port) = names.backends(service, args.to.port.as_ref()).map_err(|why| anyhow!(why))?;
             (backends.to_vec(), Some((port.protocol.to_string(), port.target)))
         }
-        Resolved::Host(..) => bail!(host_instead_of_container_message(&args.to.target)),
+        Resolved::Host(host, _) => (host_addresses(&caller.client, host).await?, args.to.port.clone()),
     };
     ensure!(!from.is_empty(), "the service {} has no backend", args.from);
 
-    let all = caller.client.bypasses().await?;
     let mut tested = Vec::new();
     for from in from {
         for &to in to.iter().filter(|to| to.is_ipv4() == from.is_ipv4()) {
-            let port = port.clone();
-            let request = TestPolicies { from, to, port };
-            let TestedPolicies { denied } = caller.client.test_policies(&request).await?;
-            let bypasses = denied.iter().filter_map(|by| bypass(&all, by, &request)).collect();
-            tested.push(Tested { from, to, denied, bypasses });
+            let request = TestPolicies { from, to, port: port.clone() };
+            let TestedPolicies { denied, leads_to } = caller.client.test_policies(&request).await?;
+            tested.push(Tested { from, to, denied, leads_to });
         }
     }
+    ensure!(!tested.is_empty(), "{} and {} have no address family in common", args.from, args.to.target);
 
     let is_denied = tested.iter().any(|pair| !pair.denied.is_empty());
     caller.show(&tested, |tested| {
-        let mut text = String::new();
-        for Tested { from, to, denied, bypasses } in tested {
-            text += &format!("{from} to {to}: {}\n", verdict(denied));
-            text += &lines(bypasses.iter().map(|bypass| format!("  but {bypass}")));
-        }
-        text
+        lines(tested.iter().map(|Tested { from, to, denied, leads_to }| {
+            let published = leads_to.map(|at| format!(", published for {}", names.name_of(at.ip())));
+            format!("{from} to {to}{}: {}", published.unwrap_or_default(), verdict(denied))
+        }))
     })?;
     ensure!(!is_denied, "denied by policy");
     Ok(())
 }
 
-/// The most containers that `policy apply` names as able to bypass their policies.
-const MAX_BYPASSES: usize = 8;
+/// Returns the addresses of a host's network interfaces.
+pub(crate) async fn host_addresses(client: &Client, host: PeerName) -> anyhow::Result<Vec<IpAddr>> {
+    Ok(client.host_addresses().await?.remove(&host).unwrap_or_default())
+}
+
 /// The most selected addresses that are shown for one policy.
 const MAX_SHOWN_ADDRESSES: usize = 4;
-
-/// Returns notes on the containers that these policies select, but that can bypass them.
-fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> Vec<String> {
-    let restricts_egress: BTreeSet<String> = policies
-        .iter()
-        .filter(|policy| policy.restricts(Direction::Egress))
-        .map(|policy| policy.id.to_string())
-        .collect();
-    let mut notes = Vec::new();
-    for bypass in &all.containers {
-        // `None` if no policy selects the container.
-        let is_egress_restricted = applied
-            .iter()
-            .filter(|policy| bypass.addresses.iter().any(|address| policy.containers.contains(address)))
-            .map(|policy| restricts_egress.contains(&policy.name))
-            .max();
-        if let Some(bypass) = is_egress_restricted.and_then(|egress| bypass.round(egress)) {
-            notes.push(bypass.to_string());
-        }
-    }
-    if notes.len() > MAX_BYPASSES {
-        let more = notes.split_off(MAX_BYPASSES).len();
-        notes.push(format!("so do {more} more: `weft check` names those of each host"));
-    }
-    notes
-}
-
-/// Returns the path by which the container whose policies deny a connection can bypass them, if it has one.
-pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Option<Bypass> {
-    let egress = by.direction == Direction::Egress.label();
-    let end = if egress { tested.from } else { tested.to };
-    all.containers.iter().find(|container| container.addresses.contains(&end))?.round(egress)
-}
 
 fn table(policies: &[PolicyInfo], is_terminal: bool) -> Table {
     Table::new(&["NAME", "CONTAINERS"], policies.iter().map(|policy| policy_row(policy, is_terminal)))

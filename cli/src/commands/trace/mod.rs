@@ -44,7 +44,7 @@ use self::sender::Sender;
 use self::steps::{Steps, blocked};
 use super::network;
 use super::ping::{self, LostBetweenHosts, Pong};
-use super::policy::{Destination, bypass, destination, verdict};
+use super::policy::{Destination, destination, verdict};
 use crate::lookup::{Names, Resolved, host_instead_of_container_message, unattached_message};
 
 /// The time that a test connection may take.
@@ -63,7 +63,7 @@ const MAX_TRIED_CONTAINERS: usize = 16;
 #[command(after_help = "\
 Arguments:
   [FROM]  A container of this host: any of its names, its address, or as for `weft attach`;
-          or the address of a client outside, and TO is a host or floating address
+          or the address of a client outside, and TO is a host, a floating address or a container
   <TO>    A name or address, as the container would use it
 
 Examples:
@@ -448,14 +448,12 @@ impl<'a> Trace<'a> {
             return self.nobody(to).await;
         }
         let from = self.route(to)?;
-        if self.sender.addresses.contains(&from) {
-            self.policies(self.this_host, "egress", from, to).await?;
-        } else {
-            self.steps.pass(
-                self.this_host,
-                format!("traffic to {to} leaves from {from}, outside weft's network and its policies"),
-            );
+        let request = TestPolicies { from, to, port: self.port.clone() };
+        let denied = self.client.test_policies(&request).await?.denied;
+        if !denied.is_empty() {
+            return blocked(self.this_host, verdict(&denied));
         }
+        self.steps.pass(self.this_host, "no policy denies it");
         let Some(port) = port else {
             return blocked(self.this_host, format!("{to} is not on weft's network: give a TCP port, and it is tried"));
         };
@@ -507,11 +505,7 @@ impl<'a> Trace<'a> {
             self.steps.pass(host, format!("no {direction} policy denies it"));
             return Ok(());
         };
-        let verdict = verdict(std::slice::from_ref(by));
-        match bypass(&self.client.bypasses().await?, by, &request) {
-            Some(bypass) => blocked(host, format!("{verdict} on weft's network, but {bypass}")),
-            None => blocked(host, verdict),
-        }
+        blocked(host, verdict(std::slice::from_ref(by)))
     }
 
     /// Connects to a container. If that fails, keeps trying while the hosts of both ends watch.

@@ -4,6 +4,8 @@
 //!   the host ─▶ its published port ─▶ admitted clients ─▶ backends ─▶ ingress policies ─▶ path ─▶ port
 //! ```
 //!
+//! A port that Docker publishes leads straight to the ingress policies of one container, and so does a route.
+//!
 //! Nothing can be sent from the client's address, so the path from there to the host is not tried.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -11,8 +13,8 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use anyhow::{Context, bail};
 use weft_api::Client;
 use weft_api::inspection::Inspect;
-use weft_api::policy::TestPolicies;
-use weft_api::service::{Port, ServiceStatus, Services};
+use weft_api::policy::{DeniedBy, TestPolicies};
+use weft_api::service::{Port, Protocol, ServiceStatus, Services};
 use weft_linux::container::listeners::no_listener;
 use weft_terminal::caller::CommandResult;
 use weft_terminal::output::{count, joined, with_causes};
@@ -21,7 +23,7 @@ use super::MAX_TRIED_CONTAINERS;
 use super::paused::Paused;
 use super::steps::{Steps, blocked};
 use crate::commands::ping;
-use crate::commands::policy::{Destination, verdict};
+use crate::commands::policy::{Destination, host_addresses, verdict};
 use crate::lookup::{Names, Resolved};
 
 /// A trace from outside, in progress.
@@ -50,6 +52,11 @@ impl OutsideTrace<'_> {
                 self.from
             );
         };
+        if let Some(protocol) = Protocol::ALL.into_iter().find(|known| known.label() == protocol)
+            && self.trace_without_service(&to.target, protocol, *number).await?
+        {
+            return Ok(());
+        }
         let all = self.client.services().await?;
         let entrance = self.entrance(&all, &to.target, protocol, *number).await?;
         let Entrance { host, service: status, port } = &entrance;
@@ -78,9 +85,44 @@ impl OutsideTrace<'_> {
         let backend_count = count(backends.len(), "backend");
         self.steps.pass(host, format!("connections go to port {} of {backend_count}, from {source}", inner.target));
         for backend in backends.into_iter().take(MAX_TRIED_CONTAINERS) {
-            self.reach(host, source, backend, inner).await?;
+            let request =
+                TestPolicies { from: source, to: backend, port: Some((inner.protocol.to_string(), inner.target)) };
+            let denied = self.client.test_policies(&request).await?.denied;
+            self.reach(host, &denied, inner.protocol, (backend, inner.target).into()).await?;
         }
         Ok(())
+    }
+
+    /// Traces the way to a port that Docker publishes, or to a container's own address. Returns whether the target is
+    /// one of those.
+    async fn trace_without_service(&mut self, target: &str, protocol: Protocol, port: u16) -> anyhow::Result<bool> {
+        let from = self.from;
+        let addresses = match self.names.find(&[], target).await? {
+            Resolved::Host(host, _) => host_addresses(self.client, host).await?,
+            Resolved::Addresses(addresses) => addresses,
+            Resolved::Service(_) => return Ok(false),
+        };
+        let mut is_traced = false;
+        for to in addresses.into_iter().filter(|to| to.is_ipv4() == from.is_ipv4()).take(MAX_TRIED_CONTAINERS) {
+            let tested =
+                self.client.test_policies(&TestPolicies { from, to, port: Some((protocol.to_string(), port)) }).await?;
+            let server = tested.leads_to.unwrap_or((to, port).into());
+            let Some(container) = self.names.container_at(server.ip()) else {
+                continue;
+            };
+            let name = self.names.name_of(server.ip());
+            let way = match tested.leads_to {
+                Some(_) => {
+                    format!("port {port}/{protocol} of {to} is published for port {} of {name}", server.port())
+                }
+                None => format!("{name} has {to}, which a client reaches only by a route through this host"),
+            };
+            self.steps
+                .pass(&container.host, format!("{way}; routes and firewalls on the way from {from} are not tried"));
+            self.reach(&container.host, &tested.denied, protocol, server).await?;
+            is_traced = true;
+        }
+        Ok(is_traced)
     }
 
     /// Finds the service that publishes a port at a floating address, or at a host that is given by its name or
@@ -187,20 +229,25 @@ impl OutsideTrace<'_> {
         Ok(if service.options.publish_local { self.from } else { *ingress })
     }
 
-    /// Checks that a backend's policies admit the client, and that the backend is reachable and listens.
-    async fn reach(&mut self, entrance: &str, from: IpAddr, to: IpAddr, port: Port) -> CommandResult {
+    /// Checks that no policy has `denied` the client, and that the server is reachable and listens.
+    async fn reach(
+        &mut self,
+        entrance: &str,
+        denied: &[DeniedBy],
+        protocol: Protocol,
+        server: SocketAddr,
+    ) -> CommandResult {
+        let to = server.ip();
         let places = self.client.locate(to).await?.places;
         let Some(place) = places.first() else {
             return blocked(entrance, self.names.no_container_message(to));
         };
         let host = &place.nickname;
         let name = self.names.name_of(to);
-        let request = TestPolicies { from, to, port: Some((port.protocol.to_string(), port.target)) };
-        let denied = self.client.test_policies(&request).await?.denied;
         if !denied.is_empty() {
             return blocked(
                 host,
-                format!("{} at {name}: a rule admits clients from outside by the label weft.outside", verdict(&denied)),
+                format!("{} at {name}: a rule admits clients from outside by the label weft.outside", verdict(denied)),
             );
         }
 
@@ -209,17 +256,17 @@ impl OutsideTrace<'_> {
             .or_else(|error| blocked(host, with_causes(&error)))?;
         self.paused.ensure_running(place)?;
 
-        let request = Inspect { container: to, protocol: port.protocol, connection: None };
-        let protocol = port.protocol.label().to_uppercase();
+        let request = Inspect { container: to, protocol, connection: None };
+        let protocol = protocol.label().to_uppercase();
         let Some(listeners) = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners) else {
             self.steps.pass(host, format!("no policy denies it at {name}, whose sockets are not visible"));
             return Ok(());
         };
-        if let Some(why) = no_listener(&name, &listeners, &protocol, (to, port.target).into()) {
+        if let Some(why) = no_listener(&name, &listeners, &protocol, server) {
             return blocked(host, why);
         }
         self.steps
-            .pass(host, format!("no policy denies it at {name}, which listens on {protocol} port {}", port.target));
+            .pass(host, format!("no policy denies it at {name}, which listens on {protocol} port {}", server.port()));
         Ok(())
     }
 }

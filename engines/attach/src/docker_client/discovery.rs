@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use weft_api::discovery::{Container, Local};
 
 use super::model::ContainerSummary;
-use super::{Docker, DockerError, PublishedPort, health, parse_cidr};
+use super::{Docker, DockerError, health, parse_cidr, published_port};
 
 const NETWORK_KEYS: [&str; 9] =
     ["Name", "Id", "Created", "Scope", "Driver", "EnableIPv6", "Internal", "Ingress", "Labels"];
@@ -31,7 +31,7 @@ pub(super) fn describe(summary: &ContainerSummary) -> Container {
     container.network_mode.clone_from(&summary.host_config.network_mode);
     for port in &summary.ports {
         let exposed = (port.container_port, port.protocol.clone());
-        local.published.extend(PublishedPort::parse(port).map(|published| (exposed.clone(), published.address)));
+        local.published.extend(published_port(port).map(|published| (exposed.clone(), published.at)));
         container.ports.insert(exposed);
     }
     for (name, end) in &summary.network_settings.networks {

@@ -22,6 +22,7 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use serde_json::json;
 use thiserror::Error;
+use weft_api::docker_ports::PortRange;
 use weft_api::project::{Claim, project_of};
 use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL, Protocol};
 use weft_api::types::is_engine_id;
@@ -128,8 +129,8 @@ pub struct ListedContainer {
     pub has_resolver: bool,
     /// The id or name of the container whose network namespace this one shares.
     pub namespace_owner: Option<String>,
-    /// The TCP and UDP ports that Docker publishes for the container.
-    pub ports: BTreeSet<PublishedPort>,
+    /// The TCP and UDP ports that Docker publishes for the container, one by one.
+    pub ports: BTreeSet<PortRange>,
 }
 
 impl ListedContainer {
@@ -145,23 +146,11 @@ impl ListedContainer {
     }
 }
 
-/// A port of the host that Docker leads to a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PublishedPort {
-    /// The address and the port on the host.
-    pub address: SocketAddr,
-    /// The port's protocol.
-    pub protocol: Protocol,
-}
-
-impl PublishedPort {
-    /// Reads a port in Docker's list; `None` if it is only exposed.
-    fn parse(port: &model::Port) -> Option<Self> {
-        Some(Self {
-            address: SocketAddr::new(port.host_address.parse().ok()?, port.host_port),
-            protocol: [Protocol::Tcp, Protocol::Udp].into_iter().find(|known| known.label() == port.protocol)?,
-        })
-    }
+/// Reads a published port in Docker's list; `None` if it is only exposed.
+fn published_port(port: &model::Port) -> Option<PortRange> {
+    let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|known| known.label() == port.protocol)?;
+    let at = SocketAddr::new(port.host_address.parse().ok()?, port.host_port);
+    Some(PortRange::single(protocol, at, port.container_port))
 }
 
 /// A container's interface to one of Docker's networks.
@@ -795,7 +784,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
         endpoints,
         has_resolver,
-        ports: summary.ports.iter().filter_map(PublishedPort::parse).collect(),
+        ports: summary.ports.iter().filter_map(published_port).collect(),
         namespace_owner: summary.host_config.network_mode.strip_prefix("container:").map(str::to_owned),
     }))
 }

@@ -16,6 +16,7 @@ use anyhow::anyhow;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
+use weft_api::docker_ports::{DockerPorts, PortRange};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
 use weft_api::home::DataCopy;
 use weft_api::{Client, ContainerId};
@@ -300,7 +301,7 @@ impl Watch {
     }
 }
 
-/// Builds the report for the router: Docker's containers, their endpoints, and the address records still needed by
+/// Builds the report for the router: Docker's containers, their endpoints and ports, and the address records still needed by
 /// those endpoints or by the interfaces whose addresses are in `used`.
 fn report(
     records: &Endpoints,
@@ -315,10 +316,14 @@ fn report(
             report.stopped.push(container.id.clone());
             continue;
         }
-        report.running.push(container.id.clone());
+        let mut ids = vec![container.id.clone()];
         for endpoint in &container.endpoints {
-            report.running.extend(Owner::DockerEndpoint.id(&endpoint.id));
+            ids.extend(Owner::DockerEndpoint.id(&endpoint.id));
             used.extend(&endpoint.addresses);
+        }
+        report.running.extend_from_slice(&ids);
+        if !container.ports.is_empty() {
+            report.ports.push(DockerPorts { records: ids, ranges: PortRange::join(container.ports.iter().copied()) });
         }
     }
     report.running.extend(needed(records, Owner::DockerAddress, |addr| used.contains(&addr)));

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use hyper::Method;
 
 use super::{Called, Client};
-use crate::bypass::Bypasses;
 use crate::policy::{
-    AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies, TestedPolicies,
-    selectable,
+    AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, HostAddresses, Policies, SetLabels, TestPolicies,
+    TestedPolicies, selectable,
 };
 use crate::{ContainerId, routes};
 
@@ -38,9 +37,9 @@ impl Client {
         self.get(routes::POLICIES_DENIED).await
     }
 
-    /// Returns the containers that are also on networks where no policy applies.
-    pub async fn bypasses(&self) -> Called<Bypasses> {
-        self.get(routes::BYPASSES).await
+    /// Returns the addresses at which clients call the published ports of each host.
+    pub async fn host_addresses(&self) -> Called<HostAddresses> {
+        self.get(routes::HOST_ADDRESSES).await
     }
 
     /// Updates a container's engine labels and operator labels, where given, and waits until its policies are in force.

@@ -54,7 +54,7 @@ macro_rules! codes {
 impl Code {
     /// Returns whether a warning with this code only informs, so that no check fails for it.
     pub const fn is_note(self) -> bool {
-        matches!(self, Self::HostWaiting | Self::WasOpen)
+        matches!(self, Self::HostWaiting | Self::WasOpen | Self::DockerPortClosed)
     }
 
     /// Returns the code with this name, or else [`Self::Other`].
@@ -223,8 +223,10 @@ codes! {
         PoliciesClosed = "policies_closed",
         /// A Kubernetes network policy cannot be read.
         PolicyNotUnderstood = "policy_not_understood",
-        /// A container is also on another network, where its traffic bypasses policies.
-        PolicyBypass = "policy_bypass",
+        /// A policy admits no client at a port that Docker publishes.
+        DockerPortClosed = "docker_port_closed",
+        /// An isolated container has an interface that no policy can filter, and that is therefore closed.
+        InterfaceClosed = "interface_closed",
         /// Selectors cannot match a container's labels.
         LabelsUnmatched = "labels_unmatched",
         /// Keys of a CNI network's configuration have no effect.

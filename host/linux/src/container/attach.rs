@@ -14,7 +14,6 @@
 
 pub mod by_engine;
 mod error;
-mod other_links;
 mod record;
 pub(crate) mod restore;
 pub mod tuning;
@@ -47,7 +46,6 @@ use crate::switch::overlap::{SINGLE_ADDRESS_PREFIX, overlapping};
 use crate::{Netlink, NetlinkError};
 
 pub use error::AttachError;
-pub(crate) use other_links::other_links;
 
 /// The desired configuration of a container's interface.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 //! removed:
 //!
 //! ```text
+//!   marked as a request                     skips the next line, which is meant for replies
 //!   from an address of another interface    the container's own routes: replies leave where requests came in
 //!   marked as a reply                       likewise, if its default route has weft's interface or address
 //!   matching one of its non-default routes  that route
@@ -16,9 +17,10 @@ use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::Cidr;
-use weft_rules::gateway::replies;
+use weft_rules::gateway::replies::{self, MarkedFlows};
 
 use crate::net::addresses::{MAIN_TABLE, Route, destination_of, link_of, source_of, table_of};
+use crate::net::links::name_of;
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
@@ -48,22 +50,28 @@ pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
     with_netlink(ns, async move |_, netlink| replace(&netlink, &routes).await.map(drop)).await?
 }
 
-/// Replaces the routes through gateways in the namespace of `netlink`. Returns whether the container needs the nftables
-/// table of [`replies`].
-pub(crate) async fn replace(netlink: &Netlink, routes: &Routes) -> Result<bool, RoutesError> {
+/// Replaces the routes through gateways in the namespace of `netlink`. Returns the flows that the nftables table of
+/// [`replies`] must mark.
+pub(crate) async fn replace(netlink: &Netlink, routes: &Routes) -> Result<MarkedFlows, RoutesError> {
     let mut rules = BTreeSet::new();
+    let mut flows = MarkedFlows::default();
     for is_ipv4 in [true, false] {
         let of_family: Vec<_> =
             routes.iter().filter(|(_, via)| via.is_ipv4() == is_ipv4).map(|(to, via)| (*to, *via)).collect();
-        rules.extend(set_family(netlink, is_ipv4, &of_family).await?);
+        rules.extend(set_family(netlink, is_ipv4, &of_family, &mut flows).await?);
     }
-    let needs_marks = rules.iter().any(|rule| rule.mark.is_some());
     routing_rules::replace(netlink, |rule| (PRIORITY..=PRIORITY + 2).contains(&rule.priority), rules).await?;
-    Ok(needs_marks)
+    Ok(flows)
 }
 
-/// Replaces the routes of one address family in a container, and returns the rules that they need.
-async fn set_family(netlink: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)]) -> Result<Vec<Rule>, RoutesError> {
+/// Replaces the routes of one address family in a container, and returns the rules that they need. Adds the flows that
+/// those rules tell by a mark to `flows`.
+async fn set_family(
+    netlink: &Netlink,
+    is_ipv4: bool,
+    routes: &[(Cidr, IpAddr)],
+    flows: &mut MarkedFlows,
+) -> Result<Vec<Rule>, RoutesError> {
     let all = match netlink.all_routes(is_ipv4).await {
         // A kernel without IPv6 has no such routes.
         Err(_) if !is_ipv4 => Vec::new(),
@@ -95,13 +103,19 @@ async fn set_family(netlink: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)])
         .filter(|(index, _)| !links.contains(index))
         .map(|(_, cidr)| cidr.addr())
         .filter(|addr| !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
-    let mut rules: Vec<Rule> =
-        other_addresses.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN_TABLE) }).collect();
+    // A mask without a mark matches if those bits are clear.
+    let unmarked = Rule { mark_mask: Some(replies::REQUEST_MARK), ..rule(PRIORITY, MAIN_TABLE) };
+    let mut rules: Vec<Rule> = other_addresses.map(|addr| Rule { from: Some(addr), ..unmarked.clone() }).collect();
+    flows.other_addresses.extend(rules.iter().filter_map(|rule| rule.from));
+    for index in &links {
+        flows.gateway_links.extend(netlink.link_by_index(*index).await?.map(|link| name_of(&link).to_owned()));
+    }
     let has_default_over_weft = own
         .iter()
         .filter(|route| destination_of(route).prefix() == 0)
         .any(|route| source_of(route).is_some() || link_of(route).is_some_and(|link| links.contains(&link)));
     if has_default_over_weft {
+        flows.has_default_over_weft = true;
         rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN_TABLE) });
     }
     rules.extend([Rule { skips_default: true, ..rule(PRIORITY + 1, MAIN_TABLE) }, rule(PRIORITY + 2, TABLE)]);

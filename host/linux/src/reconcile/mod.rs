@@ -14,10 +14,10 @@ mod backoff;
 mod containers;
 mod driver;
 mod fast_datapath;
-mod fence;
 mod filter;
 mod flows;
 mod gateways;
+mod guards;
 mod host_timeout;
 mod links;
 mod listeners;
@@ -43,7 +43,9 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_rules::nft::TableId;
-use weft_rules::tables::{docker_bridges, expose, fence::TABLE as FENCE, router_advertisements, vxlan_guard};
+use weft_rules::tables::{
+    closed_links, docker_bridges, expose, fence::TABLE as FENCE, router_advertisements, vxlan_guard,
+};
 use weft_rules::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
@@ -58,10 +60,10 @@ use crate::{Netlink, NetlinkError};
 use containers::{Containers, Notice};
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
-use fence::FenceTable;
 use filter::Filter;
 use flows::{Flows, TranslationChanged};
 use gateways::Gateways;
+use guards::GuardTable;
 pub use host_timeout::{HOST_TIMEOUT_FILE, restore_host_timeout};
 use links::{Links, Switch, Switches};
 use listeners::Listeners;
@@ -243,7 +245,8 @@ impl Kernel {
         kernel.start_part(Part::Flows, |all| &all.flows, |context| Flows::new(context, translation_changed)).await?;
         kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges::new).await?;
         kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
-        kernel.start_part(Part::Fence, |all| &all.fence, |_| FenceTable::new()).await?;
+        kernel.start_part(Part::Fence, |all| &all.fence, |_| GuardTable::fence()).await?;
+        kernel.start_part(Part::Published, |all| &all.published, |_| GuardTable::published()).await?;
         let translation_changed = kernel.translation_changed.clone();
         kernel
             .start_part(Part::Filter, |all| &all.filter, |context| Filter::new(context.netlink, translation_changed))
@@ -402,7 +405,9 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
     for (_, location) in netns_lookup::behind(netlink, ports).await.unwrap_or_default() {
         if let Some(ns) = location.open() {
             // A container that cannot be entered keeps a table that leads nowhere.
-            let _ = run_in(&ns, || [service::TABLE, gateway::replies::TABLE].map(nftables::delete_table));
+            let _ = run_in(&ns, || {
+                [service::TABLE, gateway::replies::TABLE, closed_links::TABLE].map(nftables::delete_table)
+            });
         }
     }
 }
@@ -440,12 +445,13 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
 }
 
 /// The driver's tables on the host, except the interlock, which the kernel removes when the router exits.
-const HOST_TABLES: [TableId; 8] = [
+const HOST_TABLES: [TableId; 9] = [
     FENCE,
     vxlan_guard::TABLE,
     expose::TABLE,
     router_advertisements::TABLE,
     policy::TABLE,
+    policy::PUBLISHED_TABLE,
     gateway::TABLE,
     gateway::uplinks::TABLE,
     service::TABLE,

@@ -6,6 +6,7 @@ use weft_rules::gateway::{self, Gateway};
 use weft_rules::nft::{Table, TableId};
 use weft_rules::policy::{self, Policy};
 use weft_rules::service::{self, Service};
+use weft_rules::tables::interlock;
 use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
 /// The desired state from which one nftables table is built.
@@ -27,6 +28,10 @@ pub(super) trait Rules: Clone {
     fn name(object: &Self::Object) -> String;
     /// Replaces the chosen objects by rules that fail closed.
     fn close(&mut self, is_chosen: impl Fn(&Arc<Self::Object>) -> bool);
+    /// Builds the [`interlock`], which only the table of policies has.
+    fn interlock(&self) -> Option<Table> {
+        None
+    }
 }
 
 impl Rules for PolicyRules {
@@ -54,6 +59,10 @@ impl Rules for PolicyRules {
         for policy in self.policies.iter_mut().filter(|policy| is_chosen(policy)) {
             *policy = Arc::new(policy.to_closed());
         }
+    }
+
+    fn interlock(&self) -> Option<Table> {
+        interlock::table(self)
     }
 }
 

@@ -48,9 +48,9 @@ impl<R: Rules> HostTable<R> {
     }
 
     /// Writes or removes the interlock, if this table has one.
-    fn set_interlock(&mut self, is_engaged: bool) {
+    fn set_interlock(&mut self, rules: &R) {
         if let Some(interlock) = &mut self.interlock {
-            interlock.set(is_engaged);
+            interlock.set(rules.interlock());
         }
     }
 
@@ -79,7 +79,7 @@ impl<R: Rules> Reconcile for HostTable<R> {
         }
 
         if self.table.is_none() {
-            self.set_interlock(false);
+            self.set_interlock(rules);
         }
         let mut synced = self.writer.sync(self.table.as_ref());
         if synced.is_err() && self.refused.search(rules) {
@@ -100,7 +100,7 @@ impl<R: Rules> Reconcile for HostTable<R> {
             }
         }
         if self.table.is_some() && synced.is_ok() {
-            self.set_interlock(true);
+            self.set_interlock(rules);
         }
 
         let mut outcome = Outcome::with_errors(synced.err());
@@ -120,7 +120,6 @@ impl<R: Rules> Reconcile for HostTable<R> {
 /// The table that fails closed while the table of policies is missing. It drops the packets which that table has not
 /// stamped, so it is written after that table and removed before it.
 struct Interlock {
-    table: Arc<Table>,
     writer: TableWriter,
     has_warned: bool,
     is_unsupported: bool,
@@ -128,26 +127,21 @@ struct Interlock {
 
 impl Interlock {
     fn new() -> Self {
-        Self {
-            table: Arc::new(interlock::table()),
-            writer: TableWriter::new(interlock::TABLE),
-            has_warned: false,
-            is_unsupported: false,
-        }
+        Self { writer: TableWriter::new(interlock::TABLE), has_warned: false, is_unsupported: false }
     }
 
-    fn set(&mut self, is_engaged: bool) {
+    fn set(&mut self, table: Option<Table>) {
         // A kernel that has refused it once will again, and each refusal takes it some milliseconds.
         if self.is_unsupported {
             return;
         }
-        if let Err(error) = self.writer.sync(is_engaged.then_some(&self.table)) {
+        if let Err(error) = self.writer.sync(table.map(Arc::new).as_ref()) {
             self.is_unsupported = error.is_unsupported();
             if !self.has_warned {
                 self.has_warned = true;
                 warn!(
                     %error,
-                    "policies lapse for a moment whenever the host's firewall is flushed; preventing that needs Linux 5.12"
+                    "policies and gateways lapse for a moment when a container with several interfaces starts, and policies whenever the host's firewall is flushed; preventing that needs Linux 5.12"
                 );
             }
         }

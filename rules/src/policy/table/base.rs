@@ -3,20 +3,20 @@
 //! Every frame of a container passes them, and each rule that it meets costs time. So comparisons come before lookups,
 //! and the rules for IPv4 end a chain before those for IPv6 begin.
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use super::blocks::{Rules, drop_counters, types};
-use super::{HalfFlow, TABLE, spoofing};
+use super::published::{ADMITTED, to_range};
+use super::{HalfFlow, Host, OTHER_PORTS, TABLE, spoofing};
 use crate::nft::Field::{
-    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifgroup, Oifname, Priority,
-    Saddr, Skuid, Sport,
+    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Mark, Oifname, Priority, Saddr,
+    Skuid, Sport,
 };
 use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
-use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
+use crate::nft::{Chain, ETHERTYPE_ARP, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
 use crate::policy::Direction;
-use crate::tables::interlock::{ADOPTED, EGRESS_STAMP, INGRESS_STAMP, RESOLVER_PREFIX, from_container, to_container};
+use crate::tables::docker_bridges::DOCKER_PORT_PREFIX;
+use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, RESOLVER_PREFIX, from_container, to_container};
 
 /// The name of the set of the ports of isolated containers.
 pub(super) const ISOLATED: &str = "isolated";
@@ -27,12 +27,18 @@ pub(super) const MIDSTREAM: &str = "midstream";
 /// The name of the chain that decides on packets which policies do not judge, such as ARP and later TCP segments.
 pub(super) const KNOWN: &str = "known";
 /// The name of the chain that counts and drops the packets that no policy allows.
-const DENY: &str = "deny";
+pub(super) const DENY: &str = "deny";
 /// The name of the sets that count denied packets, by source, destination, protocol and port.
 const DENIED: &str = "denied";
 
 /// The name of the sets of the host's own addresses.
-const HOST: &str = "host";
+pub(super) const HOST: &str = "host";
+/// The name of the set [`Host::starting`].
+const STARTING: &str = "starting";
+/// The name of the chain that judges what a container sends to [`Host::published`], before the host translates it.
+const TO_PUBLISHED: &str = "to_published";
+/// The priority of a frame that the chain [`TO_PUBLISHED`] has allowed, until it gets the [`EGRESS_STAMP`].
+const TO_PUBLISHED_STAMP: u32 = 0x7767_0000;
 /// The name of the sets of allowed inbound flows, keyed by the addresses and ports of their replies.
 const INGRESS_REPLIES: &str = "ingress_replies";
 /// The name of the sets of allowed outbound flows, keyed by the addresses and ports of their replies.
@@ -40,8 +46,9 @@ const EGRESS_REPLIES: &str = "egress_replies";
 /// The name of the sets of flows as a container addressed them before the host translated them, keyed like their
 /// replies.
 const UNTRANSLATED: &str = "untranslated";
-/// The name of the sets of the flows to ports that Docker publishes, keyed like their replies.
-const PUBLISHED: &str = "published";
+/// The name of the sets of the flows whose replies pass unjudged, keyed like those: the host's own flows, and those to a
+/// published port, whose replies may have other addresses. The chain that records and accepts them has this name too.
+const EXEMPT: &str = "exempt";
 /// The name of the sets of the sockets that were allowed to send.
 const SENDERS: &str = "senders";
 
@@ -63,11 +70,10 @@ const FIRST_EPHEMERAL_PORT: u16 = 32768;
 pub(super) fn table() -> Table {
     let mut table = Table::new(TABLE);
     for ip in Ip::ALL {
-        for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED, PUBLISHED] {
+        for name in [INGRESS_REPLIES, EGRESS_REPLIES, UNTRANSLATED, EXEMPT] {
             table.add_set(versioned(name, ip), flow_records(&flow(ip)));
         }
         table.add_set(versioned(SENDERS, ip), flow_records(&sender(ip)));
-        table.add_set(versioned(DENIED, ip), drop_counters(&attempt(ip, Dport)));
     }
 
     table.add_chain("prerouting", prerouting());
@@ -78,7 +84,7 @@ pub(super) fn table() -> Table {
         table.add_chain(HalfFlow::new(direction, true).pass(), pass_reply(direction));
     }
     table.add_chain(KNOWN, known());
-    table.add_chain(DENY, deny());
+    add_denials(&mut table);
     spoofing::add_chains(&mut table);
     table
 }
@@ -88,12 +94,21 @@ fn flow_records(key: &[Field]) -> Set {
     Set::dynamic(types(key), FLOW_TIMEOUT, MAX_FLOWS)
 }
 
-/// Adds the sets of the host's own addresses. All traffic between them and the host's containers passes.
-pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>) {
+/// Adds the sets and the chain that describe the host. All traffic between its own addresses and its containers passes,
+/// apart from that of its published ports.
+pub(super) fn add_host(table: &mut Table, host: &Host) {
     for ip in Ip::ALL {
-        let own = addresses.iter().copied().filter(|addr| Ip::of(*addr) == ip);
+        let own = host.addresses.iter().copied().filter(|addr| Ip::of(*addr) == ip);
         table.add_set(versioned(HOST, ip), Set::new([Type::Addr(ip)]).with_keys(own));
     }
+    table.add_set(OTHER_PORTS, host.other_ports());
+    table.add_set(STARTING, Set::new([Type::Ifname]).with_keys(&host.starting));
+
+    let egress = HalfFlow::new(Direction::Egress, false);
+    let calls = host.published.iter().map(|range| {
+        to_range(*range).set(Priority, TO_PUBLISHED_STAMP).vmap(egress.interface(), Map::named(egress.name()))
+    });
+    table.add_chain(TO_PUBLISHED, Chain::new(calls));
 }
 
 /// Returns the set [`MIDSTREAM`] without elements.
@@ -101,16 +116,22 @@ pub(super) fn midstream() -> Set {
     Set::dynamic([Type::Ifname], MIDSTREAM_PICKUP_TIME, MAX_MIDSTREAM_PORTS)
 }
 
-/// Builds the chain that sees a container's frames before the host translates any address.
+/// Builds the chain that sees a container's frames before the host translates any address. It judges the replies, and
+/// the calls of the host's published ports.
 fn prerouting() -> Chain {
     let mut rules = Rules::default()
         .rules(from_container().map(|rule| rule.jump(spoofing::CHECK_SOURCE)))
         .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept())
         .rule(Rule::new().set(Priority, 0_u32))
+        .rule(Rule::new().tcp_not_opening().accept())
+        .per_ip(|ip| Rule::new().tcp().in_set([Daddr(ip)], versioned(HOST, ip)).goto(TO_PUBLISHED))
         .rule(Rule::new().one_of(L4proto, UNTRACKED).accept());
     for ip in Ip::ALL {
         let record = Rule::new().update(versioned(UNTRANSLATED, ip), reverse_flow(ip));
-        rules = rules.rule(judge_reply(Direction::Ingress, ip)).rule(record.accept());
+        let to_host = Rule::new().in_set([Daddr(ip)], versioned(HOST, ip));
+        let exempt = accept_reply(Rule::new().in_set(flow(ip), versioned(EXEMPT, ip)), Direction::Ingress);
+        rules =
+            rules.rule(judge_reply(Direction::Ingress, ip)).rule(exempt).rule(record).rule(to_host.goto(TO_PUBLISHED));
     }
     rules.hooked(Hook::Prerouting, -200)
 }
@@ -125,22 +146,23 @@ fn add_egress_hooks(table: &mut Table) {
     let input = Rules::default()
         .rule(Rule::new().jump("begin_egress"))
         .per_ip(|ip| Rule::new().in_set([Daddr(ip)], versioned(HOST, ip)).accept())
-        .per_ip(|ip| Rule::new().in_set(flow(ip), versioned(PUBLISHED, ip)).accept())
         .rule(Rule::new().goto("judge_egress"));
     table.add_chain("input_egress", input.hooked(Hook::Input, -202));
 
     // A frame that has the stamp already passed as a reply before it was translated.
     let stamped = Rule::new().eq(Priority, EGRESS_STAMP);
+    let allowed = Rule::new().eq(Priority, TO_PUBLISHED_STAMP).in_set([Iifname], ISOLATED);
     let begin = Rules::default()
         .rule(stamped.in_set([Iifname], ISOLATED).accept())
+        .rule(allowed.set(Priority, EGRESS_STAMP).goto(EXEMPT))
         .rules(from_container().map(|rule| rule.set(Priority, EGRESS_STAMP)))
+        .rule(Rule::new().in_set([Iifname], OTHER_PORTS).set(Priority, EGRESS_STAMP))
         .rule(Rule::new().not_in_set([Iifname], ISOLATED).accept());
     table.add_chain("begin_egress", begin.chain());
 
     let rules = Rules::default().rule(tracked().jump("reply_out"));
     table.add_chain("judge_egress", judge(rules, Direction::Egress).chain());
-    let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Ingress, ip));
-    table.add_chain("reply_out", reply.chain());
+    table.add_chain("reply_out", reply(Direction::Ingress));
 }
 
 fn add_ingress_hooks(table: &mut Table) {
@@ -148,40 +170,37 @@ fn add_ingress_hooks(table: &mut Table) {
         accept_established(Rules::default().rules(to_container().map(|rule| rule.jump(spoofing::RECORD_ROUTED))))
             .rule(Rule::new().jump("begin_ingress"))
             .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
+            .rule(Rule::new().jump(spoofing::CHECK_NEIGHBOUR))
             .rule(tracked().jump("reply_in"));
     let forward = judge(forward, Direction::Ingress).hooked(Hook::Forward, -200);
     table.add_chain("forward_ingress", forward);
 
+    // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
+    let of_host = |ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX);
     let output = Rules::default()
         .rules(to_container().map(|rule| rule.jump(spoofing::RECORD_ROUTED)))
         .rule(Rule::new().jump("begin_ingress"))
-        // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
-        .per_ip(|ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX).accept())
+        .per_ip(|ip| of_host(ip).in_set(flow(ip), versioned(UNTRANSLATED, ip)).accept())
+        .per_ip(|ip| of_host(ip).not_in_set([Oifname], STARTING).goto(EXEMPT))
         .rule(tracked().jump("reply_in"))
         .per_ip(|ip| {
             Rule::new()
                 .in_set(flow(ip), versioned(UNTRANSLATED, ip))
                 .in_set([Daddr(ip), L4proto, Dport], versioned(SENDERS, ip))
                 .goto("translated_reply")
-        })
-        // On Docker's bridge, Docker and the host's firewall have decided on what the host forwards from outside.
-        .per_ip(|ip| {
-            Rule::new()
-                .eq(Oifgroup, ADOPTED)
-                .not_in_set([Saddr(ip)], versioned(spoofing::REGISTERED, ip))
-                .goto("published")
         });
-    let published = Rules::default().per_ip(|ip| tracked().update(versioned(PUBLISHED, ip), reverse_flow(ip)));
-    table.add_chain("published", published.rule(Rule::new().accept()).chain());
+    let exempt = Rules::default().per_ip(|ip| tracked().update(versioned(EXEMPT, ip), reverse_flow(ip)));
+    table.add_chain(EXEMPT, exempt.rule(Rule::new().accept()).chain());
     let output = judge(output, Direction::Ingress).hooked(Hook::Output, -200);
     table.add_chain("output_ingress", output);
 
     let begin = Rules::default()
         .rules(to_container().map(|rule| rule.set(Priority, INGRESS_STAMP)))
-        .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept());
+        .rule(Rule::new().in_set([Oifname], OTHER_PORTS).set(Priority, INGRESS_STAMP))
+        .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept())
+        .rule(Rule::new().masked_ne(Mark, ADMITTED, 0).starts_with(Oifname, DOCKER_PORT_PREFIX).goto(EXEMPT));
     table.add_chain("begin_ingress", begin.chain());
-    let reply = Rules::default().per_ip(|ip| judge_reply(Direction::Egress, ip));
-    table.add_chain("reply_in", reply.chain());
+    table.add_chain("reply_in", reply(Direction::Egress));
 
     // A translated reply hides its true source, so egress rules cannot judge it. It passes as long as they let its
     // socket send.
@@ -207,6 +226,14 @@ fn judge(rules: Rules, direction: Direction) -> Rules {
     rules
         .rule(Rule::new().vmap(half.interface(), Map::named(half.name())))
         .rule(Rule::new().in_set([half.interface()], ISOLATED).drop())
+}
+
+/// Builds the chain that decides on the replies to recorded flows of this direction, and returns for other packets.
+fn reply(direction: Direction) -> Chain {
+    Rules::default()
+        .per_ip(|ip| judge_reply(direction, ip))
+        .per_ip(|ip| Rule::new().in_set(flow(ip), versioned(EXEMPT, ip)).accept())
+        .chain()
 }
 
 /// Returns the rule that hands a reply to a recorded flow of this direction to the chain of its port.
@@ -264,14 +291,13 @@ fn accept_reply(rule: Rule, direction: Direction) -> Rule {
 
 /// Builds the chain that accepts or drops the packets which policies do not judge, and returns for all others.
 fn known() -> Chain {
-    const ARP: u16 = 0x0806;
     /// Echo reply, destination unreachable, time exceeded and parameter problem.
     const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
     // No later rule matches these datagrams, which are most of what comes here.
     let datagram = Rule::new().udp().eq(EtherType, ETHERTYPE_IPV4).masked_eq(IpFragOff, 0x1fff, 0);
     Rules::default()
         .rule(datagram.ret())
-        .rule(Rule::new().eq(EtherType, ARP).accept())
+        .rule(Rule::new().eq(EtherType, ETHERTYPE_ARP).accept())
         .rule(Rule::new().ne(EtherType, ETHERTYPE_IPV4).ne(EtherType, ETHERTYPE_IPV6).drop())
         .rule(Rule::new().tcp_not_opening().accept())
         .rule(Rule::new().one_of(IcmpType, ICMP_ANSWERS).accept())
@@ -284,6 +310,14 @@ const ETHERTYPE_IPV4: u16 = 0x0800;
 const ETHERTYPE_IPV6: u16 = 0x86dd;
 const ICMP_ECHO_REQUEST: u8 = 8;
 const ICMPV6_ECHO_REQUEST: u8 = 128;
+
+/// Adds the chain [`DENY`], and the sets in which it counts.
+pub(super) fn add_denials(table: &mut Table) {
+    for ip in Ip::ALL {
+        table.add_set(versioned(DENIED, ip), drop_counters(&attempt(ip, Dport)));
+    }
+    table.add_chain(DENY, deny());
+}
 
 /// Builds the chain that counts denied packets and drops them.
 fn deny() -> Chain {

@@ -4,14 +4,16 @@
 //! target of a neighbour advertisement is registered, but not for this container. Other addresses pass, such as
 //! floating ones and those behind a container that routes. A container may also forward what another one gave it to
 //! route.
+//!
+//! A bridge that is not weft's has senders that weft does not know. There the receiver's port makes the check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::Interface;
 use super::blocks::{Rules, drop_counters, types};
+use super::{Interface, OTHER_PORTS};
 use crate::PolicyRules;
 use crate::nft::Field::{
     self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname, NdTarget, Oifname,
@@ -21,6 +23,8 @@ use crate::nft::{Chain, Ip, Map, Rule, Set, Source, Table, Type, Verdict, versio
 
 /// The name of the chain that checks the source of each frame from a container.
 pub(super) const CHECK_SOURCE: &str = "check_source";
+/// The name of the chain that checks the source of a frame for an isolated container, if other bridges are in use.
+pub(super) const CHECK_NEIGHBOUR: &str = "check_neighbour";
 /// The name of the chain that records the packets which a container is given to route.
 pub(super) const RECORD_ROUTED: &str = "note_routed";
 /// The name of the sets that count spoofed frames, by port and claimed address.
@@ -32,6 +36,8 @@ const REGISTERED_MAC: &str = "registered_mac";
 /// The name of the sets of the addresses of the container behind each port.
 const OWN: &str = "own";
 const OWN_MAC: &str = "own_mac";
+/// The name of the sets of the addresses that local containers have on bridges that are not weft's.
+const OTHER_ADDRESSES: &str = "other_addresses";
 /// The name of the map from each port to a number that identifies its container.
 const CONTAINER: &str = "container";
 /// The name of the sets of the packets that each container was given to route, by the container's number.
@@ -140,7 +146,9 @@ pub(super) fn add_own(table: &mut Table, interfaces: &[Interface], hasher: &Rand
         // The number is kept in a frame's priority for a moment; being odd, it is never taken for a stamp.
         let number = hasher.hash_one(&interface.container) as u32 | 1;
         numbers.insert_data([port.into()], number);
-        own_macs.insert([port.into(), interface.mac.into()]);
+        if let Some(mac) = interface.mac {
+            own_macs.insert([port.into(), mac.into()]);
+        }
         let of_container = addresses.entry(&interface.container).or_default();
         of_container.extend(&interface.addresses);
     }
@@ -158,6 +166,24 @@ pub(super) fn add_own(table: &mut Table, interfaces: &[Interface], hasher: &Rand
         table.add_set(versioned(OWN, ip), own);
     }
     add_own_targets(table, interfaces, &addresses);
+    add_neighbour_check(table, interfaces);
+}
+
+/// Adds the chain that keeps a neighbour on another bridge from posing as a container, and any sender from using an
+/// address that a container has on such a bridge.
+fn add_neighbour_check(table: &mut Table, interfaces: &[Interface]) {
+    let others: Vec<&Interface> = interfaces.iter().filter(|interface| !interface.is_on_weft()).collect();
+    let mut rules = Vec::new();
+    for ip in Ip::ALL {
+        let addresses = others.iter().flat_map(|interface| &interface.addresses).filter(|addr| Ip::of(**addr) == ip);
+        table.add_set(versioned(OTHER_ADDRESSES, ip), Set::new([Type::Addr(ip)]).with_keys(addresses.copied()));
+        if !others.is_empty() {
+            let foreign = foreign_address(ip, Saddr(ip));
+            rules.push(foreign.clone().in_set([Oifname], OTHER_PORTS).drop());
+            rules.push(foreign.in_set([Saddr(ip)], versioned(OTHER_ADDRESSES, ip)).drop());
+        }
+    }
+    table.add_chain(CHECK_NEIGHBOUR, Chain::new(rules));
 }
 
 /// Adds the chains that pass a container's neighbour advertisements for its own addresses.
@@ -185,7 +211,7 @@ fn add_own_targets(table: &mut Table, interfaces: &[Interface], addresses: &BTre
 /// Adds the sets of the MACs and addresses that are registered for any container.
 pub(super) fn add_registered(table: &mut Table, rules: &PolicyRules) {
     let host = &rules.host;
-    let local_macs = host.interfaces.iter().map(|interface| interface.mac);
+    let local_macs = host.interfaces.iter().filter_map(|interface| interface.mac);
     let macs: BTreeSet<_> = host.registered.iter().map(|(.., mac)| *mac).chain(local_macs).collect();
     table.add_set(REGISTERED_MAC, Set::new([Type::Mac]).with_keys(macs));
 

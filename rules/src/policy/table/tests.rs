@@ -46,7 +46,7 @@ fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> Policy
         Some(Interface {
             container: port.clone(),
             port,
-            mac: MacAddr::from_bytes([2, 0, 0, 0, high, low]),
+            mac: Some(MacAddr::from_bytes([2, 0, 0, 0, high, low])),
             addresses: container.addresses.clone(),
             is_up: true,
         })

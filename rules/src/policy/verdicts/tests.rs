@@ -1,6 +1,7 @@
 //! Tests of what policies allow and deny, case by case.
 
 use serde_json::{Value, json};
+use weft_api::docker_ports::PortRange;
 
 use super::openings::{End, Opening, Relabelled, openings};
 use super::*;
@@ -45,6 +46,34 @@ fn denials(verdicts: &Verdicts, text: &str) -> String {
                 descriptions.push(format!("{} of {}", end.direction.label(), policies.join(", ")));
             }
             descriptions.join("; ")
+        }
+    }
+}
+
+#[test]
+fn the_subnets_of_a_published_port_give_each_client_its_own_verdict() {
+    let block = json!({ "ipBlock": { "cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"] } });
+    let inner = json!({ "ipBlock": { "cidr": "10.1.2.0/24" } });
+    let outside = json!({ "podSelector": { "matchLabels": { "weft.outside": "true" } } });
+    let ingress = json!([
+        { "from": [block, inner], "ports": [{ "port": 81 }] },
+        { "from": [outside], "ports": [{ "port": 82, "endPort": 83 }] },
+        { "from": [{ "podSelector": {} }] },
+    ]);
+    let db = container("10.0.0.1", "");
+    let verdicts = compile([&policy("p", json!({ "ingress": ingress }))], &[db.clone()], &Namespaces::default());
+    let single = |at: &str| PortRange::single(weft_wire::Protocol::Tcp, at.parse().unwrap(), 80);
+    let ranges = [PortRange { more: 3, ..single("0.0.0.0:8080") }, single("127.0.0.1:9090")];
+
+    assert_eq!(verdicts.closed_ports(&db, &ranges), [single("0.0.0.0:8080")]);
+    let ports = verdicts.clients_of_ports(&db, &ranges);
+    assert_eq!(ports.len(), 3);
+    for (client, admitted_from) in [("10.0.0.1", 81), ("10.1.0.1", 82), ("10.1.2.3", 81), ("2001:db8::1", 82)] {
+        let client = client.parse().unwrap();
+        for (range, clients) in &ports {
+            let (_, is_admitted) = clients.by_subnet().find(|(subnet, _)| subnet.contains(client)).unwrap();
+            assert_eq!(is_admitted, range.target >= admitted_from, "{client} at {range}");
+            assert_eq!(is_admitted, verdicts.judge_client(&db, client, (PolicyProtocol::Tcp, range.target)).is_none());
         }
     }
 }

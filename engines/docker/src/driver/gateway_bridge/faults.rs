@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_api::gateway_bridge::{Cause, Fault};
 use weft_attach::docker_client::model::Network;
-use weft_attach::docker_client::{Docker, DockerError, ListedContainer, PublishedPort};
+use weft_attach::docker_client::{Docker, DockerError, ListedContainer};
 use weft_linux::container::gateway_bridge::BRIDGE;
 
 use super::plan::{Maker, Plan};
@@ -42,7 +42,7 @@ impl Users {
             return BTreeSet::new();
         }
         let ports = self.misfits(plan).flat_map(|container| &container.ports);
-        ports.filter(|port| port.address.is_ipv6()).map(|port| (port.protocol.number(), port.address)).collect()
+        ports.filter(|port| port.at.is_ipv6()).map(|port| (port.protocol.number(), port.at)).collect()
     }
 
     /// Returns the faults. The owner's firewall may have the bridge's name `omitted_in` one of its chains.
@@ -109,10 +109,8 @@ fn is_on<'a>(container: &ListedContainer, mut networks: impl Iterator<Item = &'a
 fn name_ports<'a>(containers: impl Iterator<Item = &'a ListedContainer>, is_wanted: fn(IpAddr) -> bool) -> Vec<String> {
     let mut ports = BTreeSet::new();
     for container in containers {
-        let wanted = container.ports.iter().filter(|port| is_wanted(port.address.ip()));
-        ports.extend(
-            wanted.map(|PublishedPort { address, protocol }| (address.port(), *protocol, container.short_name())),
-        );
+        let wanted = container.ports.iter().filter(|port| is_wanted(port.at.ip()));
+        ports.extend(wanted.map(|port| (port.at.port(), port.protocol, container.short_name())));
     }
     let named = ports.iter().take(MAX_NAMED_PORTS).map(|(port, protocol, name)| format!("{port}/{protocol} of {name}"));
     named.chain((ports.len() > MAX_NAMED_PORTS).then(|| "and more that `docker ps` shows".to_owned())).collect()

@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use tokio::time::timeout;
 use weft_api::Cidr;
+use weft_rules::PolicyRules;
 use weft_rules::nft::Field::*;
 use weft_rules::nft::{Chain, Family, Hook, Ip, Map, Rule, Set, Source, Table, Test, Type, Value, Verdict, diff};
+use weft_rules::tables::gate::Gate;
 use weft_rules::tables::{interlock, vxlan_guard};
 
 use super::batch::Batch;
@@ -196,7 +198,8 @@ fn an_element_of_a_dynamic_set_is_added_once() {
 fn an_owned_table_survives_a_flush_and_is_deleted_with_its_writer() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::watching(interlock::TABLE);
-        let table = Arc::new(interlock::table());
+        let table =
+            Arc::new(interlock::table(&PolicyRules { gate: Some(Gate::default()), ..PolicyRules::default() }).unwrap());
         if let Err(error) = writer.sync(Some(&table)) {
             assert!(error.is_unsupported() && error.to_string().contains("Linux 5.12"), "{error}");
             return;

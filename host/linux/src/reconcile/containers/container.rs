@@ -8,23 +8,24 @@ use std::time::Duration;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use tokio::time::Instant;
 use tracing::info;
-use weft_rules::OtherLink;
-use weft_rules::gateway::replies;
+use weft_rules::flows::Stage;
+use weft_rules::gateway::replies::{self, MarkedFlows};
 use weft_rules::service::ReturnRoute;
 
 use super::multicast::Membership;
+use super::other_links::OtherLinks;
 use super::services::{ServiceClient, ServiceTable};
 use super::setting::Setting;
 use crate::Netlink;
 use crate::container::attach::restore::{Restored, Target, remove_orphaned, restore};
-use crate::container::attach::{AttachError, AttachSpec, attach, other_links};
+use crate::container::attach::{AttachError, AttachSpec, attach};
 use crate::container::big_tcp::allows_big_tcp;
 use crate::container::gateway_routes::{self, Routes};
 use crate::container::netns_lookup::Location;
 use crate::container::sandboxes::SandboxAlias;
 use crate::container::{docker_queries, return_routes};
-use crate::firewall::nftables::conntrack::{SweepError, Usage};
-use crate::firewall::nftables::{Batches, TableWriter};
+use crate::firewall::nftables::conntrack::{self, SweepError, Usage};
+use crate::firewall::nftables::{Batches, Synced, TableWriter};
 use crate::net::links::{alias_of, group_for_bridge, link_group_of, master_of, peer_namespace_of, peer_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::{NamespaceVisitor, NetNs};
@@ -80,8 +81,7 @@ pub(super) struct Visit {
 pub(super) struct Container {
     pub(super) port: Port,
     pub(super) location: Option<Location>,
-    /// The container's interfaces to other networks, as of the last check.
-    pub(super) other_links: Vec<OtherLink>,
+    pub(super) other_links: OtherLinks,
     pub(super) membership: Membership,
     pub(super) routes: Setting<Routes>,
     pub(super) return_routes: Setting<BTreeSet<ReturnRoute>>,
@@ -118,7 +118,7 @@ impl Container {
     pub(super) fn new(port: Port) -> Self {
         Self {
             location: None,
-            other_links: Vec::new(),
+            other_links: OtherLinks::default(),
             membership: Membership::New,
             routes: Setting::new(port.index),
             return_routes: Setting::new(port.index),
@@ -246,6 +246,9 @@ impl Container {
             self.checked_at = Instant::now();
             self.checked_carrier_changes = self.port.carrier_changes;
         }
+        if visit.other_links {
+            self.other_links.is_outdated = false;
+        }
         if visit.other_links && self.port.peer.is_some() {
             self.membership = Membership::All;
         }
@@ -289,9 +292,7 @@ impl Container {
             self.record_redirection(config, docker_queries::are_redirected);
         }
         if visit.other_links {
-            if let Ok(links) = other_links(&tour.host, &tour.home, &inside).await {
-                self.other_links = links;
-            }
+            self.other_links.visit(tour, &inside, batches).await;
             if let Some((_, index)) = self.port.peer
                 && let Ok(Some(link)) = inside.link_by_index(index).await
             {
@@ -319,10 +320,7 @@ impl Container {
         }
         if let Some(desired) = self.routes.due() {
             let written = match gateway_routes::replace(inside, desired).await {
-                Ok(needs_marks) => {
-                    let table = needs_marks.then(|| Arc::new(replies::table()));
-                    self.replies.sync_shared(table.as_ref(), batches).map(drop).map_err(|error| error.to_string())
-                }
+                Ok(flows) => mark_flows(&mut self.replies, &flows, batches),
                 Err(error) => Err(error.to_string()),
             };
             self.routes.record_attempt(written, desired.is_empty());
@@ -475,6 +473,17 @@ impl Container {
         let (since, warning) = self.error.as_ref()?;
         (since.elapsed() >= DETACH_GRACE_PERIOD).then_some(warning)
     }
+}
+
+/// Writes the table of [`replies`] in this namespace. The flows that it sends another way get a new translation.
+fn mark_flows(writer: &mut TableWriter, flows: &MarkedFlows, batches: &Batches) -> Result<(), String> {
+    let table = flows.table().map(Arc::new);
+    let synced = writer.sync_shared(table.as_ref(), batches).map_err(|error| error.to_string())?;
+    if synced == Synced::Unchanged || flows.other_addresses.is_empty() {
+        return Ok(());
+    }
+    let swept = conntrack::sweep(|flow| flow.stage == Stage::Movable && flows.other_addresses.contains(&flow.client));
+    swept.map_err(|error| error.to_string())
 }
 
 /// Attaches a container again and returns true, unless it has another interface of this name by now.

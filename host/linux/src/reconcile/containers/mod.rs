@@ -11,8 +11,10 @@
 mod closed_ports;
 mod container;
 mod multicast;
+mod other_links;
 mod services;
 mod setting;
+mod startups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::debug;
 use weft_rules::service::ReturnRoute;
+use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_rules::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
 use weft_wire::{MacAddr, Network};
 
@@ -42,6 +45,7 @@ use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
 pub(super) use multicast::Notice;
 use multicast::{Membership, Multicast};
 use services::{ServiceTable, ServiceTables};
+use startups::Startups;
 
 /// The part of the driver that maintains containers' interfaces, routes and tables of services.
 pub(super) struct Containers {
@@ -53,6 +57,7 @@ pub(super) struct Containers {
     /// The tracked container interfaces, by the names of their ports.
     containers: BTreeMap<String, Container>,
     closed_ports: ClosedPorts,
+    startups: Startups,
     tables: ServiceTables,
     multicast: Multicast,
     notices: mpsc::Receiver<Notice>,
@@ -94,6 +99,7 @@ impl Reconcile for Containers {
         };
 
         self.update_ports(spec).await;
+        self.update_other_links(spec);
         let namespaces = self.namespaces(spec);
         let mut visits = self.plan(&namespaces);
         self.plan_announcers(spec, &mut visits);
@@ -116,12 +122,14 @@ impl Reconcile for Containers {
         }
 
         self.apply_groups().await;
+        self.update_startups(spec);
         self.report(spec.version(), has_listed_all).await;
 
         let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
         if !self.containers.is_empty() {
             deadlines.push(self.next_round());
         }
+        deadlines.extend(self.startups.next_deadline());
         if is_unfinished {
             deadlines.push(Instant::now());
         }
@@ -150,6 +158,7 @@ impl Containers {
             cache: LinkCache::new(0, PORT_LIST_INTERVAL),
             containers: BTreeMap::new(),
             closed_ports: ClosedPorts::default(),
+            startups: Startups::default(),
             tables: ServiceTables::default(),
             multicast: Multicast::new(),
             notices,
@@ -188,6 +197,34 @@ impl Containers {
         for name in replugged {
             self.ensure_fdb_entry(&name, spec).await;
         }
+    }
+
+    /// Tells each container which ports of other bridges lead into it, and which of its interfaces are to be closed.
+    fn update_other_links(&mut self, spec: &desired::Containers) {
+        let ports = other_links::bridge_ports(&Vec::from_iter(self.cache.links()));
+        for (name, container) in &mut self.containers {
+            let own = container.namespace_id().and_then(|id| ports.get(&id)).cloned().unwrap_or_default();
+            let closed = spec.ports.get(name).and_then(|port| port.closed_links.as_ref());
+            container.other_links.update(own, closed);
+            // Routing rules name the addresses of these interfaces.
+            if container.other_links.is_outdated {
+                container.routes.make_due();
+            }
+        }
+    }
+
+    /// Advances the ports that are starting. That of a container is ready once it has its labels and its routes.
+    fn update_startups(&mut self, spec: &desired::Containers) {
+        let ports = self.cache.links().filter(|link| {
+            self.containers.contains_key(name_of(link)) || name_of(link).starts_with(DOCKER_PORT_PREFIX)
+        });
+        self.startups.update(ports, |name| {
+            let Some((port, container)) = spec.ports.get(name).zip(self.containers.get(name)) else {
+                return true;
+            };
+            let needs_routes = port.routes.as_ref().is_some_and(|routes| !routes.is_empty());
+            !(port.awaits_labels || needs_routes && container.routes.error().is_some())
+        });
     }
 
     /// Pins the bridge's entry for a container's MAC, as attaching does. A replugged port lacks one.
@@ -260,7 +297,7 @@ impl Containers {
             let is_starting = is_round && starting < MAX_CHECKS_PER_RUN && container.is_starting();
             starting += usize::from(is_starting);
             let interface = checks.iter().any(|(_, due)| due == name);
-            let visit = Visit { interface, other_links: interface || is_starting };
+            let visit = Visit { interface, other_links: interface || is_starting || container.other_links.is_outdated };
             if container.is_present() && (visit.other_links || container.has_due_settings()) {
                 visits.insert(name.clone(), visit);
             }
@@ -361,7 +398,17 @@ impl Containers {
     /// listing of links, by which the peer expires attaches that never created a port.
     async fn report(&mut self, version: u64, has_listed_all: bool) {
         let attached = self.containers.values().filter(|container| container.is_present() || container.may_return());
+        let settled = self.startups.settled();
+        let mut starting = self.port_names(Container::is_present);
+        starting.retain(|name| !settled.contains(name.as_str()));
         let ports = Ports {
+            starting,
+            awaits_adoption: !self.closed_ports.is_empty(),
+            settled: settled
+                .into_iter()
+                .filter(|name| name.starts_with(DOCKER_PORT_PREFIX))
+                .map(str::to_owned)
+                .collect(),
             version,
             containers: attached.map(|container| container.port.alias.clone()).collect(),
             present: self.port_names(Container::is_present),
@@ -377,8 +424,8 @@ impl Containers {
         let links: BTreeMap<_, _> = self
             .containers
             .iter()
-            .filter(|(_, container)| !container.other_links.is_empty())
-            .map(|(name, container)| (name.clone(), container.other_links.clone()))
+            .map(|(name, container)| (name.clone(), container.other_links.list()))
+            .filter(|(_, links)| !links.is_empty())
             .collect();
         if links != self.reported_links {
             self.reported_links = links.clone();
@@ -405,6 +452,12 @@ impl Containers {
         let tracking: BTreeSet<_> = self.containers.values().flat_map(Container::tracking_warnings).collect();
         errors.extend(tracking.iter().map(|message| error_for(Subject::Tracking, message)));
         errors.extend(self.closed_ports.warnings().iter().map(|message| error_for(Subject::Host, message)));
+        for container in self.containers.values() {
+            if let Some(error) = &container.other_links.error {
+                let message = format!("policies do not hold on all interfaces of {}: {error}", container.port.alias);
+                errors.push(error_for(Subject::Host, &message));
+            }
+        }
         errors.extend(self.tables.errors());
         errors.extend(self.multicast.throttled_ports());
         for (first_port, namespace) in namespaces {
