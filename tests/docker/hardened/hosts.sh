@@ -107,8 +107,8 @@ project() {
 
 # container NAME NUMBER NETWORK
 container() {
-    docker run -d --name "$1" --net "$3" --publish={"${2}080:80","${2}081:81","127.0.0.1:${2}082:82"}/{tcp,udp} \
-        busybox sleep infinity
+    docker run -d --name "$1" --label "role=$1" --net "$3" \
+        --publish={"${2}080:80","${2}081:81","127.0.0.1:${2}082:82"}/{tcp,udp} busybox sleep infinity
 }
 
 # start DRIVER SHOP_HAS_IPV6 BLOG_HAS_IPV6. Without IPv6, the second project moves to the network `weft`.

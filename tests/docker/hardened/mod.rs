@@ -2,9 +2,10 @@
 //!
 //! Docker's bridge gives the expected value of each cell of the [`table`]. A bridge that weft joins may not differ at all.
 //! weft's network driver may differ only as [`differences`] lists, and none of those lets a client reach a port that
-//! Docker's bridge keeps from it.
+//! Docker's bridge keeps from it. With [`policies`], the cells that the plain model denies are closed, and no others.
 
 mod differences;
+mod policies;
 mod probes;
 mod table;
 
@@ -88,15 +89,18 @@ fn compare(hardening: &str) {
     for driver in ["weft", "weft-bridge"] {
         for (ipv6, expected) in &references {
             let mut probes = start(&bed, driver, *ipv6);
-            eventually(
+            let open = eventually(
                 &format!("the table of {driver} is Docker's, with IPv6 for {ipv6:?}"),
                 PROPAGATION_TIMEOUT,
                 || {
-                    let unlisted =
-                        differences::unlisted(expected, &probes.measure(), (driver == "weft").then_some(*ipv6));
-                    ensure(unlisted.is_empty(), unlisted.join("\n"))
+                    let table = probes.measure();
+                    let unlisted = differences::unlisted(expected, &table, (driver == "weft").then_some(*ipv6));
+                    ensure(unlisted.is_empty(), unlisted.join("\n")).map(|()| table)
                 },
             );
+            if *ipv6 != WithIpv6::First {
+                policies::assert_column(&bed, &mut probes, &open, &format!("with {driver}, IPv6 for {ipv6:?}"));
+            }
             run(&bed, HOST, "stop");
         }
     }

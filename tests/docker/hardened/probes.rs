@@ -101,6 +101,12 @@ impl Probes {
         table
     }
 
+    /// Returns the client's address and the address that it calls, the first of each; `None` if an end has none.
+    pub(super) fn ends(&self, cell: &Cell) -> Option<(IpAddr, SocketAddr)> {
+        let source = self.places[&cell.from].addresses.iter().find(|addr| Ip::of(**addr) == cell.ip)?;
+        Some((*source, *self.targets(cell).first()?))
+    }
+
     fn targets(&self, cell: &Cell) -> Vec<SocketAddr> {
         let published = cell.port + cell.to.container().map_or(0, |(_, offset)| offset);
         let loopback = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
