@@ -35,6 +35,7 @@ mod overhead;
 mod placement;
 mod plain;
 mod policies;
+mod policy_paths;
 mod projects;
 mod reboots;
 mod restoration;
