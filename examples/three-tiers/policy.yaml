@@ -3,7 +3,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: shop-db }
 spec:
-  podSelector: { matchLabels: { role: db } }
+  podSelector: { matchLabels: { com.docker.compose.project: shop, role: db } }
   ingress:
-  - from:  [ podSelector: { matchLabels: { role: web } } ]
+  - from:  [ podSelector: { matchLabels: { com.docker.compose.project: shop, role: web } } ]
     ports: [ port: 5432 ]
