@@ -47,7 +47,7 @@ Arguments:
 Examples:
   weft attach db
   weft attach 10.32.7.7/12 db   with this address
-  weft attach --host            this host reaches all containers, and routes them to the outside")]
+  weft attach --host            this host reaches the default network, and routes it to the outside")]
 pub struct AttachArgs {
     /// Addresses wanted, then the container.
     #[arg(value_name = "ADDR|CONTAINER", required_unless_present_any = ["host", "bridge"], hide = true)]
