@@ -177,7 +177,7 @@ impl Peer {
         self.cluster.maintain(mesh, attached.copied(), &self.config, at);
         self.objects.withdraw_evicted(mesh, at);
         self.upkeep.reservations.reconcile(
-            self.objects.addresses().chain(service_addresses),
+            self.objects.addresses().chain(service_addresses).chain(self.access.addresses()),
             &mut mesh.ipam,
             &mut self.outbox,
             at,

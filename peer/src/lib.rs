@@ -15,6 +15,7 @@
 //! each round, `derive` updates all state that is derived from the parts.
 #![forbid(unsafe_code)]
 
+mod access;
 mod admission;
 mod changes;
 mod checksum;
@@ -103,6 +104,7 @@ pub use self::trust::joining::{Joined, Joining, Verdict};
 pub use self::waits::Goal;
 pub use self::warning::HostWarning;
 
+use self::access::Access;
 use self::admission::Admission;
 use self::containers::Containers;
 use self::datapaths::Datapaths;
@@ -187,6 +189,7 @@ pub struct Peer {
     homes: Homes,
     networks: Networks,
     exposure: Exposure,
+    access: Access,
     gateways: Gateways,
     services: Services,
     datapaths: Datapaths,
@@ -295,6 +298,7 @@ impl Peer {
             homes: Homes::new(state.history.homes.clone(), !state.names.is_empty()),
             networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
             exposure: Exposure::new(sections),
+            access: Access::default(),
             gateways: Gateways::default(),
             services: Services::default(),
             datapaths: Datapaths::default(),

@@ -212,6 +212,7 @@ impl Networks {
                 own_bridge: bridge,
                 tap,
                 is_routed: local.saved.users.contains_key(ROUTING_USER),
+                access: Vec::new(),
             })
         })
     }

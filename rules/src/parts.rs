@@ -26,6 +26,9 @@ pub struct Links {
     pub networks: BTreeMap<NetworkKey, Vec<LinkNames>>,
     /// The bridges of Docker that have the containers of some of those networks.
     pub docker_bridges: Vec<JoinedBridge>,
+    /// True while a new run does not know the containers that other hosts have on those bridges. The routes of an
+    /// earlier run stay until then.
+    pub awaits_containers: bool,
 }
 
 /// The names of the links of one network.

@@ -113,6 +113,7 @@ struct Steps {
     published_labels: Step,
     service_names: Step,
     gateways: Step,
+    access: Step,
     routed: Step,
     links: Step,
     routes: Step,
@@ -212,6 +213,7 @@ impl Peer {
         self.update_fence();
         self.update_provisional_addresses(now);
         self.update_service_names();
+        self.update_access(at);
         self.update_routed(at);
         self.update_gateways(now);
         self.update_quarantines(at);
@@ -435,6 +437,17 @@ impl Peer {
         }
     }
 
+    /// Updates the host's access to the containers that other hosts have on Docker's bridges.
+    fn update_access(&mut self, now: Instant) {
+        let mesh = self.mesh.changes();
+        let reservations = &mut self.upkeep.reservations;
+        let inputs =
+            [self.networks.changes(), mesh.owners, mesh.pools, reservations.answers(), self.upkeep.maintenances];
+        if self.derived.steps.access.begin(&inputs) {
+            self.access.reconcile(&self.networks, reservations, &mut self.mesh, &mut self.outbox, now);
+        }
+    }
+
     /// Joins the networks of the containers that this host's gateways and published ports serve.
     fn update_routed(&mut self, now: Instant) {
         let containers = self.containers.changes();
@@ -515,6 +528,8 @@ impl Peer {
             self.mesh.changes().pools,
             u64::from(self.cluster.is_node()),
             enforces_owners,
+            self.access.changes(),
+            u64::from(self.derived.is_up_to_date()),
             self.derived.selectors.changes(),
         ];
         if self.derived.steps.links.begin(&inputs) {
@@ -590,6 +605,7 @@ impl Peer {
             containers: &self.containers,
             networks: &self.networks,
             exposure: &self.exposure,
+            access: &self.access,
             gateways: &self.gateways,
             services: &self.services,
             cluster: &self.cluster,

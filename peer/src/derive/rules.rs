@@ -9,6 +9,7 @@ use weft_api::docker_ports::PortRange;
 use weft_gossip::Kind;
 use weft_rules::policy::{Host, Interface};
 use weft_rules::service::Publishing;
+use weft_rules::tables::docker_bridges::JoinedBridge;
 use weft_rules::{
     ByHost, ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows,
     Links, Part, PolicyRules, PublishedRules, ServiceRules,
@@ -16,6 +17,7 @@ use weft_rules::{
 use weft_wire::Network;
 
 use super::Derived;
+use crate::access::Access;
 use crate::containers::Containers;
 use crate::exposure::Exposure;
 use crate::gateways::{self, Gateways};
@@ -35,6 +37,7 @@ pub(super) struct Sources<'a> {
     pub(super) containers: &'a Containers,
     pub(super) networks: &'a Networks,
     pub(super) exposure: &'a Exposure,
+    pub(super) access: &'a Access,
     pub(super) gateways: &'a Gateways,
     pub(super) services: &'a Services,
     pub(super) cluster: &'a Cluster,
@@ -47,10 +50,16 @@ impl Sources<'_> {
     pub(super) fn with_links(&self) -> Desired {
         let mut desired = self.kernel.desired.clone();
         let ranges: Vec<_> = self.mesh.ipam.iter().map(|pool| convert::api_cidr(&pool.pool())).collect();
+        let docker_bridges = Vec::from_iter(
+            self.networks
+                .docker_bridges()
+                .map(|bridge| JoinedBridge { access: self.access.to(&bridge.docker.key), ..bridge }),
+        );
         desired.links.set(Links {
             exposed: self.exposure.cidrs(),
             networks: self.networks.desired(),
-            docker_bridges: self.networks.docker_bridges().collect(),
+            awaits_containers: !docker_bridges.is_empty() && !self.derived.is_up_to_date(),
+            docker_bridges,
         });
         let exposed = if self.gateways.is_candidate() || self.exposure.is_exposed() {
             Some(Exposed {

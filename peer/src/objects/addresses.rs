@@ -76,6 +76,31 @@ impl Reservations {
         None
     }
 
+    /// Requests one particular address for a holder. Returns false, and does nothing, if the holder has made a request
+    /// in that subnet since the last periodic reconciliation.
+    pub(crate) fn claim(
+        &mut self,
+        holder: ContainerId,
+        cidr: Cidr,
+        ipam: &mut Pools,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) -> bool {
+        let Entry::Vacant(entry) = self.requests.entry((holder.clone(), cidr.subnet())) else {
+            return false;
+        };
+        let request = *entry.insert(RequestId(outbox.ticket().0));
+        ipam.claim(request, holder, cidr.addr().into(), cidr.prefix(), now);
+        true
+    }
+
+    /// Frees an address, and lets its holder request another at once.
+    pub(crate) fn release(&mut self, holder: &ContainerId, cidr: Cidr, ipam: &mut Pools, now: Instant) {
+        if ipam.free(holder, cidr.addr().into(), now).is_ok() {
+            self.requests.remove(&(holder.clone(), cidr.subnet()));
+        }
+    }
+
     /// Sets the addresses of the objects in force, and frees those that objects have given up, so that they can be
     /// allocated again at once.
     pub(crate) fn set_object_addresses(

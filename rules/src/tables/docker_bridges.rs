@@ -1,7 +1,7 @@
 //! The tables around the bridges of Docker that weft joins across hosts.
 //!
 //! ```text
-//!   Docker's gateway ── Docker's bridge ── leg ══ weft's own bridge ── weft's gateways and published ports
+//!   Docker's gateway ── Docker's bridge ── leg ══ weft's own bridge ── the host's access, gateways and published ports
 //!                        │           │
 //!                    container      TAP, VXLAN
 //! ```
@@ -9,7 +9,13 @@
 //! A container's port is closed until it has the link group [`ADOPTED`], which it gets once its policies hold. Docker's
 //! gateway has the same address on every host, so it exchanges frames only with the host's own containers. The tables
 //! have no owner, and outlast the router.
+//!
+//! The host reaches the containers of other hosts through weft's own bridge, from the address of a [`HostAccess`].
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use weft_api::Cidr;
 use weft_api::project::DockerBridge;
 use weft_wire::MacAddr;
 
@@ -19,7 +25,7 @@ use crate::nft::Field::{
     SaddrType,
 };
 use crate::nft::protocol::{ICMP, ICMPV6};
-use crate::nft::{Chain, Family, Hook, LOCAL, Rule, Table, TableId, Test};
+use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId, Test};
 
 /// The ids of the tables.
 pub const TABLES: [TableId; 2] =
@@ -34,8 +40,13 @@ pub const OUTSIDE_ADDRESS: u32 = 0x8000_0000;
 const TO_MANY: [u8; 2] = [1, 2];
 /// The bit of the mark of a packet that one of the host's own containers has sent to the host.
 const FROM_CONTAINER: u32 = 0x4000_0000;
-/// The priority of all chains: before connection tracking, the policies and the rules of Docker.
+/// The priority of the guards of the bridges: before connection tracking, the policies and the rules of Docker.
 const PRIORITY: i32 = -310;
+/// The priority of the guard of the access addresses: after connection tracking, and before any destination is
+/// translated.
+const TRACKED_PRIORITY: i32 = -150;
+/// The priority of source NAT to the access addresses: after that of published ports, and before Docker masquerades.
+const NAT_PRIORITY: i32 = 99;
 
 /// A bridge of Docker's that carries one of weft's networks on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +59,17 @@ pub struct JoinedBridge {
     pub tap: String,
     /// True if the table of gateways decides what the host forwards from its own bridge.
     pub is_routed: bool,
+    /// The host's access to each subnet in which it has an address of its own.
+    pub access: Vec<HostAccess>,
+}
+
+/// The way of a host's own traffic to the containers that other hosts have in one subnet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostAccess {
+    /// The host's access address, with the prefix length of the subnet.
+    pub address: Cidr,
+    /// The addresses of the containers.
+    pub containers: BTreeSet<IpAddr>,
 }
 
 impl JoinedBridge {
@@ -74,6 +96,7 @@ pub fn tables(bridges: &[JoinedBridge], mac: MacAddr) -> [Table; 2] {
     keep_gateway_local(&mut frames, bridges);
     mark_outside_addresses(&mut frames, bridges);
     limit_routing(&mut packets, bridges, mac);
+    guard_access(&mut packets, bridges);
     [frames, packets]
 }
 
@@ -181,4 +204,23 @@ fn limit_routing(table: &mut Table, bridges: &[JoinedBridge], mac: MacAddr) {
     table.add_chain("prerouting", Chain::filter(Hook::Prerouting, PRIORITY, untracked));
     table.add_chain("input", Chain::filter(Hook::Input, PRIORITY, input));
     table.add_chain("forward", Chain::filter(Hook::Forward, PRIORITY, forward));
+}
+
+/// Gives all of the host's own flows to other hosts' containers the access address, and lets only replies come to it.
+fn guard_access(table: &mut Table, bridges: &[JoinedBridge]) {
+    let mut arriving = Vec::new();
+    let mut leaving = Vec::new();
+    for JoinedBridge { own_bridge, access, .. } in bridges {
+        for HostAccess { address, .. } in access {
+            let addr = address.addr();
+            arriving.push(Rule::new().eq(Iifname, own_bridge).eq(Daddr(Ip::of(addr)), addr).ct_new().drop());
+            // A program may bind to any address of the host, and Docker's masquerading may pick an ingress address.
+            let to_subnet = Rule::new().eq(Oifname, own_bridge).in_subnet(Daddr, address.subnet());
+            leaving.push(to_subnet.eq(SaddrType, LOCAL).snat(addr));
+        }
+    }
+    if !arriving.is_empty() {
+        table.add_chain("access_replies", Chain::filter(Hook::Prerouting, TRACKED_PRIORITY, arriving));
+        table.add_chain("access_source", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leaving));
+    }
 }

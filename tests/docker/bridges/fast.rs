@@ -3,7 +3,7 @@
 use support::bed::{Bed, INTERNET};
 use support::programs::last_release;
 
-use super::{create_line, features, guards, restarts};
+use super::{address, create_line, features, guards, restarts};
 use crate::example::install_compose;
 use crate::networks::wait_for_weft_network;
 use crate::projects::wait_for_text;
@@ -55,6 +55,8 @@ fn a_project_spans_two_fast_hosts_and_a_sealed_one_of_the_last_release() {
         wait_for_text(&bed, host, &format!("docker exec shop-{client}-1 timeout 2 wget -qO- app"), "served");
     }
     bed.wait_for_ping("node01", "shop-stranger-1", "old");
+    let old = address(&bed, "node03", "shop-old-1");
+    wait_for_text(&bed, "node01", &format!("ping -c1 -W1 {old}"), "1 received");
     assert!(bed.ping("node01", "shop-stranger-1", "web").is_err());
     let job = bed.sh("node02", "docker exec shop-job-1 hostname -i");
     assert!(bed.ping("node01", "shop-proxy-1", job.trim()).is_err());

@@ -1,5 +1,6 @@
 //! Networks on Docker's own bridges, which weft joins. `comparison` and `hardened` compare them with plain Docker.
 
+mod access;
 mod crowd;
 mod fast;
 mod features;

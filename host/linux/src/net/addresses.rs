@@ -57,6 +57,11 @@ impl Netlink {
         self.put_address(index, name, cidr, Some(lifetimes)).await
     }
 
+    /// Adds a permanent address for the routes that name it as their source. Like a temporary one, it brings no route.
+    pub(crate) async fn add_source_address(&self, name: &str, addr: IpAddr) -> Result<(), NetlinkError> {
+        self.add_temporary_address(name, single(addr), Duration::MAX).await
+    }
+
     async fn put_address(
         &self,
         index: u32,
@@ -169,6 +174,13 @@ impl Netlink {
 
     pub(crate) async fn replace_route(&self, route: Route) -> Result<(), NetlinkError> {
         self.replace(NewRoute(route.message())).await.to(|| format!("add the route {route}"))
+    }
+
+    /// Adds or replaces a route whose packets get this source address, unless their socket has one.
+    pub(crate) async fn replace_route_from(&self, route: Route, source: IpAddr) -> Result<(), NetlinkError> {
+        let mut message = route.message();
+        message.attributes.push(RouteAttribute::PrefSource(source.into()));
+        self.replace(NewRoute(message)).await.to(|| format!("add the route {route}"))
     }
 
     /// Routes a subnet through any of several links.
@@ -361,6 +373,11 @@ fn is_not_ipv6_link_local(cidr: &Cidr) -> bool {
         IpAddr::V4(_) => true,
         IpAddr::V6(addr) => !addr.is_unicast_link_local(),
     }
+}
+
+/// Returns the subnet that has only this address.
+pub(crate) fn single(addr: IpAddr) -> Cidr {
+    Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 })
 }
 
 /// Returns the subnet that a route leads to, of either family.

@@ -59,6 +59,19 @@ pub(crate) async fn list(netlink: &Netlink, is_ipv4: bool) -> Result<Vec<Rule>, 
     Ok(netlink.routing_rules(is_ipv4).await?.iter().map(Rule::read).collect())
 }
 
+/// Returns a priority before all rules that may lead any packet elsewhere, as those of a VPN with a default route do.
+pub(crate) fn first_priority(rules: &[Rule]) -> u32 {
+    let general = rules.iter().filter(|rule| rule.table != INNER_TABLE && rule.iif.is_none() && rule.from.is_none());
+    general.filter(|rule| rule.priority > 1).map(|rule| rule.priority - 1).fold(FIRST_PRIORITY, u32::min)
+}
+
+/// The routing table for the inner addresses of gateways: the one after the resolver's.
+pub(crate) const INNER_TABLE: u32 = 6784;
+/// The routing table for the host's access to the containers of other hosts.
+pub(crate) const ACCESS_TABLE: u32 = 6785;
+/// The latest priority that [`first_priority`] returns: before the rules for the resolver and for detours.
+const FIRST_PRIORITY: u32 = 6782;
+
 impl Rule {
     fn read(message: &RuleMessage) -> Self {
         let attributes = &message.attributes;

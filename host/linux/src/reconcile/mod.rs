@@ -425,6 +425,7 @@ pub fn remove_tables() -> Result<(), nftables::Error> {
 /// # Errors
 /// The kernel refuses.
 pub async fn remove_routing_rules(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
+    links::access::replace_rules(netlink, &BTreeSet::new()).await?;
     gateways::remove_routes(netlink, bridge).await
 }
 

@@ -115,6 +115,15 @@ impl Bindings {
         others.map(|(network, addr, _)| (*addr, *network))
     }
 
+    /// Returns the addresses in a network that only containers of other hosts have.
+    pub fn of_remote_containers(&self, network: Network) -> impl Iterator<Item = IpAddr> {
+        let from_first = self.holders.range((network, IpAddr::from([0; 4]))..);
+        let remote = from_first.take_while(move |((other, _), _)| *other == network).filter(|(_, holders)| {
+            holders.iter().all(|(location, mac)| location.peer().is_some_and(|host| host.to_mac() != *mac))
+        });
+        remote.map(|((_, addr), _)| *addr)
+    }
+
     fn len(&self) -> usize {
         self.holders.len()
     }

@@ -17,7 +17,7 @@ use weft_rules::gateway::TO_CONTAINERS;
 
 use crate::net::addresses::{Route, destination_of, link_of, table_of};
 use crate::net::ipv4_switches::Ipv4Switch;
-use crate::net::routing_rules::{self, Rule};
+use crate::net::routing_rules::{self, INNER_TABLE, Rule, first_priority};
 use crate::{Netlink, NetlinkError};
 
 /// Replaces the routes and routing rules with those that these inner addresses need. Networks may share a subnet, so each
@@ -41,7 +41,7 @@ pub(super) async fn replace(
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.
         for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
-            if table_of(&route) == TABLE
+            if table_of(&route) == INNER_TABLE
                 && missing.remove(&(destination_of(&route), link_of(&route).unwrap_or(0))).is_none()
             {
                 netlink.del_route(route).await?;
@@ -50,31 +50,21 @@ pub(super) async fn replace(
     }
     for ((subnet, index), bridge) in missing {
         netlink.set_ipv4(bridge, Ipv4Switch::SrcValidMark, true).await?;
-        netlink.replace_route(Route { table: TABLE, ..Route::new(subnet, None, index) }).await?;
+        netlink.replace_route(Route { table: INNER_TABLE, ..Route::new(subnet, None, index) }).await?;
     }
 
     let mut rules = BTreeSet::new();
     for is_ipv4 in BTreeSet::from_iter(addresses.iter().map(|inner| inner.addr().is_ipv4())) {
         let priority = first_priority(&routing_rules::list(netlink, is_ipv4).await?);
-        let rule = Rule { priority, is_ipv4, table: TABLE, ..Rule::default() };
+        let rule = Rule { priority, is_ipv4, table: INNER_TABLE, ..Rule::default() };
         rules.insert(Rule { mark: Some(TO_CONTAINERS), mark_mask: Some(TO_CONTAINERS), ..rule.clone() });
         for inner in addresses.iter().filter(|inner| inner.addr().is_ipv4() == is_ipv4) {
             rules.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
         }
         rules.insert(Rule { priority: LAST_PRIORITY, ..rule });
     }
-    routing_rules::replace(netlink, |rule| rule.table == TABLE, rules).await
+    routing_rules::replace(netlink, |rule| rule.table == INNER_TABLE, rules).await
 }
 
-/// Returns a priority before all rules that may lead any packet elsewhere, as those of a VPN with a default route do.
-fn first_priority(rules: &[Rule]) -> u32 {
-    let general = rules.iter().filter(|rule| rule.table != TABLE && rule.iif.is_none() && rule.from.is_none());
-    general.filter(|rule| rule.priority > 1).map(|rule| rule.priority - 1).fold(FIRST_PRIORITY, u32::min)
-}
-
-/// The number of the routing table: the one after the resolver's.
-const TABLE: u32 = 6784;
-/// The latest priority of the rules for marked packets and inner addresses: before the rules for detours.
-const FIRST_PRIORITY: u32 = 6782;
 /// The priority of the fallback rule: after the kernel's rules for the tables `main` and `default`.
 const LAST_PRIORITY: u32 = 67_820;

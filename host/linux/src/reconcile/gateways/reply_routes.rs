@@ -16,7 +16,7 @@ use crate::firewall::nftables::{self, TableWriter};
 use crate::net::addresses::MAIN_TABLE;
 use crate::net::ipv4_switches::Ipv4Switch;
 use crate::net::links::name_of;
-use crate::net::routing_rules::{self, Rule};
+use crate::net::routing_rules::{self, ACCESS_TABLE, Rule};
 use crate::{Netlink, NetlinkError};
 
 /// An error because of which some replies of published ports may leave by the wrong uplink.
@@ -131,7 +131,7 @@ impl ReplyRoutes {
 pub(super) async fn replace_rules(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
     routing_rules::replace(
         netlink,
-        |rule| (PRIORITY..=PRIORITY + 1).contains(&rule.priority) && rule.iif.is_some(),
+        |rule| (PRIORITY..=PRIORITY + 1).contains(&rule.priority) && rule.iif.is_some() && rule.table != ACCESS_TABLE,
         rules,
     )
     .await

@@ -4,6 +4,7 @@
 //! undoes what other programs do to them. They have an alias that marks them as weft's, so that other links are left
 //! alone and `weft reset` finds ours.
 
+pub(super) mod access;
 mod docker_bridges;
 mod faults;
 mod interfaces;
@@ -31,6 +32,7 @@ use crate::switch::overlap::routes_to;
 use crate::switch::ownership;
 use crate::system::busy_resources::retry_while_busy;
 use crate::{Netlink, NetlinkError};
+use access::AccessRoutes;
 use docker_bridges::{DockerLink, Gate};
 use repair::Repairs;
 
@@ -135,6 +137,7 @@ pub(super) struct Links {
     removal_errors: BTreeMap<String, String>,
     repairs: Repairs,
     gate: Gate,
+    access: AccessRoutes,
     /// The bridges of Docker that exist behind the gate, by their networks.
     docker_links: BTreeMap<NetworkKey, DockerLink>,
     /// The version of the desired state at the last run; 0 before the first.
@@ -164,6 +167,7 @@ impl Links {
             failed: BTreeMap::new(),
             removal_errors: BTreeMap::new(),
             gate: Gate::default(),
+            access: AccessRoutes::default(),
             docker_links: BTreeMap::new(),
             version: 0,
             addresses: None,
@@ -344,6 +348,7 @@ impl Reconcile for Links {
             Outcome::with_errors(self.failed.values().map(|(message, _)| message).chain(self.removal_errors.values()));
         outcome.errors.extend(self.set_exposed(&spec.exposed).await);
         self.version = spec.version();
+        let is_guarded = found.is_ok();
         if let Err(why) = found.and(self.join_docker_bridges().await) {
             outcome.errors.push(error_for(
                 Subject::Host,
@@ -359,6 +364,11 @@ impl Reconcile for Links {
             }
         }
         publish(&self.published, self.switches.clone());
+
+        if is_guarded && let Err(error) = self.access.reconcile(&self.netlink, &self.switches, spec).await {
+            let message = format!("this host may not reach the containers of its projects on other hosts: {error}");
+            outcome.errors.push(error_for(Subject::Host, &message));
+        }
 
         match host_addresses(&self.netlink).await {
             Ok(addresses) if self.addresses.as_ref() == Some(&addresses) => {}
