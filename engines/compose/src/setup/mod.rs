@@ -130,7 +130,9 @@ impl Setup {
         ensure!(
             has_other_use || project.own_networks().next().is_some(),
             "the project has no network of its own to put on weft: {}",
-            project.limitations().join("; ")
+            Some(project.limitations().join("; "))
+                .filter(|reasons| !reasons.is_empty())
+                .unwrap_or_else(|| "no service is on one".to_owned())
         );
         let surroundings = Surroundings::survey(&provider::router(&caller.client).await, &project).await?;
         ensure!(

@@ -95,8 +95,8 @@ impl Service {
     /// Returns a sentence for each of the service's settings that works only within one host.
     pub(super) fn limitations(&self, name: &str) -> Vec<String> {
         let mut notes = Vec::new();
-        if matches!(self.network_mode.as_str(), "host" | "bridge") {
-            notes.push(format!("{name} has `network_mode: {}`, so it is not on weft", self.network_mode));
+        if self.network_mode == "bridge" {
+            notes.push(format!("{name} has `network_mode: bridge`, so it is not on weft"));
         }
         for constraint in self.constraints().filter(|constraint| host_in(constraint).is_none()) {
             notes.push(format!("the constraint `{constraint}` has no effect: use `--place {name}=HOSTS`"));
