@@ -9,10 +9,11 @@ use serde_json::Value;
 
 /// A kind of object that can be listed and watched.
 pub trait Object: DeserializeOwned + Send + 'static {
-    /// The API path for this kind, across all namespaces.
+    /// The API path for this kind, across all namespaces. It is relative to one of [`Self::VERSIONS`], if there are any.
     const PATH: &'static str;
-    /// The path of the kind's API group, if a cluster has that group only once its definitions are installed.
-    const GROUP: Option<&'static str> = None;
+    /// The paths of the versions of the kind's API group, the preferred one first, if a cluster has that group only once
+    /// its definitions are installed.
+    const VERSIONS: &'static [&'static str] = &[];
 
     /// Returns the object's metadata.
     fn metadata(&self) -> &Metadata;
@@ -260,8 +261,9 @@ pub struct NetworkPolicy {
 pub struct ClusterNetworkPolicy(pub NetworkPolicy);
 
 impl Object for ClusterNetworkPolicy {
-    const PATH: &'static str = "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies";
-    const GROUP: Option<&'static str> = Some("/apis/policy.networking.k8s.io/v1alpha2");
+    const PATH: &'static str = "/clusternetworkpolicies";
+    const VERSIONS: &'static [&'static str] =
+        &["/apis/policy.networking.k8s.io/v1beta1", "/apis/policy.networking.k8s.io/v1alpha2"];
 
     fn metadata(&self) -> &Metadata {
         &self.0.metadata

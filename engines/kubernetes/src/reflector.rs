@@ -48,8 +48,15 @@ pub async fn reflect<T: Object>(
     times: WatchTimeouts,
     updates: mpsc::Sender<Update<T>>,
 ) {
-    let mut reflector =
-        Reflector { client, cursor: Cursor::new(&filter), times, updates, connection: None, is_live: false };
+    let mut reflector = Reflector {
+        client,
+        path: String::new(),
+        cursor: Cursor::new(&filter),
+        times,
+        updates,
+        connection: None,
+        is_live: false,
+    };
     let mut backoff = RETRY_BACKOFF;
     while !reflector.updates.is_closed() {
         let Err(error) = reflector.request().await else {
@@ -74,6 +81,8 @@ pub async fn reflect<T: Object>(
 
 struct Reflector<T> {
     client: Client,
+    /// The API path of the last list, which the watches continue.
+    path: String,
     cursor: Cursor,
     times: WatchTimeouts,
     updates: mpsc::Sender<Update<T>>,
@@ -93,13 +102,16 @@ impl<T: Object> Reflector<T> {
         let watch = self.times.watch;
         let time_limit = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
         match self.cursor.next_request(time_limit) {
-            NextRequest::List(_) if !is_defined::<T>(&mut connection).await? => {
-                self.send(Update::All(Vec::new())).await;
-                self.report_live().await;
-                sleep(MISSING_KIND_POLL_INTERVAL).await;
-                return Ok(());
+            NextRequest::List(query) => {
+                let Some(path) = served_path::<T>(&mut connection).await? else {
+                    self.send(Update::All(Vec::new())).await;
+                    self.report_live().await;
+                    sleep(MISSING_KIND_POLL_INTERVAL).await;
+                    return Ok(());
+                };
+                self.path = path;
+                self.list(&mut connection, query).await?;
             }
-            NextRequest::List(query) => self.list(&mut connection, query).await?,
             NextRequest::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
         }
         self.connection = Some(connection);
@@ -110,7 +122,7 @@ impl<T: Object> Reflector<T> {
         let mut all = Vec::new();
         let mut remaining_size = MAX_RESPONSE_SIZE;
         loop {
-            let body = connection.get(&format!("{}?{query}", T::PATH)).await?;
+            let body = connection.get(&format!("{}?{query}", self.path)).await?;
             let bytes = read_whole_body(body, remaining_size).await?;
             remaining_size -= bytes.len();
             let page: Page<T> = parse(&bytes)?;
@@ -130,7 +142,7 @@ impl<T: Object> Reflector<T> {
         query: String,
         time_limit: Duration,
     ) -> Result<(), ApiError> {
-        let mut body = connection.get(&format!("{}?{query}", T::PATH)).await?;
+        let mut body = connection.get(&format!("{}?{query}", self.path)).await?;
         let started = Instant::now();
         let max_duration = time_limit + self.times.slack;
         let mut lines = Lines::default();
@@ -181,17 +193,23 @@ impl<T: Object> Reflector<T> {
 /// The interval at which a cluster is polled for a kind whose definition is not installed.
 const MISSING_KIND_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Returns whether the cluster has the definition of a kind. The request is for the kind's API group, since a list may
-/// be refused for lack of rights whether the kind exists or not.
-async fn is_defined<T: Object>(connection: &mut Connection) -> Result<bool, ApiError> {
-    let Some(group) = T::GROUP else {
-        return Ok(true);
-    };
-    match connection.get(group).await {
-        Ok(body) => read_whole_body(body, MAX_RESPONSE_SIZE).await.map(|_| true),
-        Err(ApiError::Refused { status: 404, .. }) => Ok(false),
-        Err(error) => Err(error),
+/// Returns the path of a kind in the first version that the cluster serves; `None` if the kind is not defined. The
+/// requests are for the kind's API group, since a list may be refused for lack of rights whether the kind exists or not.
+async fn served_path<T: Object>(connection: &mut Connection) -> Result<Option<String>, ApiError> {
+    if T::VERSIONS.is_empty() {
+        return Ok(Some(T::PATH.to_owned()));
     }
+    for version in T::VERSIONS {
+        match connection.get(version).await {
+            Ok(body) => {
+                read_whole_body(body, MAX_RESPONSE_SIZE).await?;
+                return Ok(Some(format!("{version}{}", T::PATH)));
+            }
+            Err(ApiError::Refused { status: 404, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 /// Subtracts up to half of a pause, so that a thousand nodes do not retry at once.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use support::{api_objects, api_server};
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::timeout;
-use weft_kubernetes::{Account, ApiError, Client, Object, Pod, Update, WatchTimeouts, reflect};
+use weft_kubernetes::{Account, ApiError, Client, ClusterNetworkPolicy, Object, Pod, Update, WatchTimeouts, reflect};
 
 /// The timeout for each step of a test, far more than any step takes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,6 +97,28 @@ async fn pods_are_watched_and_fetched_over_ipv4_and_ipv6() {
         assert_eq!(found["metadata"]["uid"], "uid-b");
         let none = fixture.client.get::<Value>("/api/v1/namespaces/shop/pods/a").await;
         assert!(matches!(none, Err(ApiError::Refused { status: 404, .. })), "{none:?}");
+    }
+}
+
+#[tokio::test]
+async fn cluster_policies_are_read_in_the_newest_version_that_is_served() {
+    for served in [&["v1beta1", "v1alpha2"][..], &["v1beta1"], &["v1alpha2"]] {
+        let fixture = start("127.0.0.1");
+        for version in served {
+            fs::create_dir(fixture.folder.path().join(version)).unwrap();
+            api_objects::put(fixture.folder.path(), version, version, &json!({ "spec": {} }));
+        }
+        let (sender, mut updates) = mpsc::channel::<Update<ClusterNetworkPolicy>>(16);
+        tokio::spawn(reflect(fixture.client.clone(), String::new(), WatchTimeouts::DEFAULT, sender));
+        let first = loop {
+            match timeout(STEP_TIMEOUT, updates.recv()).await.unwrap().unwrap() {
+                Update::All(mut all) if !all.is_empty() => break all.remove(0),
+                Update::Set(policy) => break policy,
+                Update::Fault(error) => panic!("{error}"),
+                Update::All(_) | Update::Deleted(_) | Update::Live => {}
+            }
+        };
+        assert_eq!(first.metadata().name, served[0]);
     }
 }
 

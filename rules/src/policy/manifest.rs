@@ -270,7 +270,7 @@ impl Policy {
                 "apiVersion": VERSION, "kind": KIND, "metadata": { "name": name, "namespace": namespace }, "spec": spec,
             }),
             Body::Cluster(spec) => json!({
-                "apiVersion": cluster::VERSION, "kind": cluster::KIND, "metadata": { "name": name }, "spec": spec.written,
+                "apiVersion": cluster::STORED_VERSION, "kind": cluster::KIND, "metadata": { "name": name }, "spec": spec.written,
             }),
         }
     }

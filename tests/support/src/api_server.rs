@@ -3,6 +3,7 @@
 //! ```text
 //!   FOLDER/nodes/n1.json                an object; writing, changing or deleting the file changes the cluster
 //!   FOLDER/pods/shop.web-0.json         NAMESPACE.NAME of an object in a namespace
+//!   FOLDER/v1beta1/, v1alpha2/          the cluster-wide policies of an API version, which is served if its folder exists
 //!   FOLDER/token, ca.crt, key.pem       the token that clients need; the server's certificate and key
 //!   FOLDER/fault                        a fault to simulate: `403`, `silent`, or `forget` (drops old versions once)
 //! ```
@@ -24,11 +25,13 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// The kinds of objects: the name of each one's folder, and its path in the API.
-const KINDS: [(&str, &str); 4] = [
+const KINDS: [(&str, &str); 6] = [
     ("nodes", "/api/v1/nodes"),
     ("pods", "/api/v1/pods"),
     ("namespaces", "/api/v1/namespaces"),
     ("networkpolicies", "/apis/networking.k8s.io/v1/networkpolicies"),
+    ("v1beta1", "/apis/policy.networking.k8s.io/v1beta1/clusternetworkpolicies"),
+    ("v1alpha2", "/apis/policy.networking.k8s.io/v1alpha2/clusternetworkpolicies"),
 ];
 /// The interval at which the folder is scanned and watches check for new events.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -179,6 +182,11 @@ impl Connection {
 
     fn get(&self, stream: &mut Stream, path: &str) -> std::io::Result<()> {
         let parts: Vec<_> = path.split('/').collect();
+        if let ["", "apis", "policy.networking.k8s.io", version] = parts[..]
+            && self.folder.join(version).exists()
+        {
+            return reply(stream, 200, &json!({ "kind": "APIResourceList" }));
+        }
         let ["", "api", "v1", "namespaces", namespace, "pods", name] = parts[..] else {
             return refuse(stream, 404, "no such path");
         };

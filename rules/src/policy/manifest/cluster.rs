@@ -8,7 +8,10 @@ use crate::policy::field::{Field, ReadResult};
 use crate::policy::selector::Selector;
 
 pub(crate) const KIND: &str = "ClusterNetworkPolicy";
-pub(super) const VERSION: &str = "policy.networking.k8s.io/v1alpha2";
+/// The current API version of a `ClusterNetworkPolicy`.
+pub(super) const VERSION: &str = "policy.networking.k8s.io/v1beta1";
+/// The API version in which policies are stored and published. It has the same schema, and release 0.5.0 reads no other.
+pub(super) const STORED_VERSION: &str = "policy.networking.k8s.io/v1alpha2";
 /// The highest priority number that the Kubernetes API allows for a `ClusterNetworkPolicy`.
 const MAX_PRIORITY: u64 = 1000;
 
@@ -244,6 +247,17 @@ mod tests {
         assert_eq!(new.rules(Direction::Egress)[0].ports, early.rules(Direction::Egress)[0].ports);
         assert_eq!(Policy::stored(&new.to_json()).unwrap(), new);
         assert_eq!(new.id, "_cluster/all".parse().unwrap());
+    }
+
+    #[test]
+    fn both_api_versions_give_one_policy_which_the_last_release_can_read() {
+        let [beta, alpha] = ["v1beta1", "v1alpha2"].map(|version| {
+            let version = format!("policy.networking.k8s.io/{version}");
+            let metadata = json!({ "name": "all" });
+            Policy::new(json!({ "apiVersion": version, "kind": KIND, "metadata": metadata, "spec": spec(json!([])) }))
+        });
+        assert_eq!(beta, alpha);
+        assert_eq!(beta.unwrap().to_json()["apiVersion"], "policy.networking.k8s.io/v1alpha2");
     }
 
     fn denying_ports(key: &str, ports: Value) -> Policy {

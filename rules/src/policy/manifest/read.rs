@@ -48,7 +48,7 @@ fn is_of_cluster(manifest: &Field<'_>) -> ReadResult<bool> {
     let version = version_field.optional(Field::text)?.unwrap_or(VERSION);
     let wrong = match (kind, version) {
         (KIND, VERSION) => return Ok(false),
-        (cluster::KIND, cluster::VERSION) => return Ok(true),
+        (cluster::KIND, cluster::VERSION | cluster::STORED_VERSION) => return Ok(true),
         (KIND | cluster::KIND, _) => version_field,
         _ => kind_field,
     };
