@@ -43,7 +43,7 @@ pub struct Batch {
     pub(crate) gateways: Vec<Gateway>,
     pub(crate) names: Vec<OutsideName>,
     pub(crate) scopes: BTreeMap<PeerName, Scope>,
-    /// True if all other objects are removed.
+    /// True if all other policies, services, gateways and names are removed.
     pub(crate) prunes: bool,
 }
 
@@ -91,9 +91,8 @@ impl Peer {
     /// Tries a batch on a copy of the network. Any host may do that.
     pub fn plan(&self, batch: &Batch, now: Now) -> Result<Plan, Failure> {
         let mut after = self.situation_after(&self.revisions(batch, now)?);
-        let scopes = self.scopes_after(batch);
-        for host in self.scopes_after(&Batch::default()).keys().chain(scopes.keys()) {
-            after.set_scope(*host, self.trust.unique_name(*host), scopes.get(host).cloned());
+        for (host, scope) in self.scopes_after(batch) {
+            after.set_scope(host, self.trust.unique_name(host), Some(scope));
         }
         Ok(Plan::new(self.situation(), after, self.may_decide(self.mesh.name())))
     }
@@ -197,22 +196,20 @@ impl Peer {
         Ok(())
     }
 
-    /// Returns the scopes that permanent hosts have after a batch.
+    /// Returns the scopes that permanent hosts have after a batch. Pruning lifts none: a host gets its scope with its
+    /// invitation, before a file can name it.
     fn scopes_after(&self, batch: &Batch) -> BTreeMap<PeerName, Scope> {
-        let kept =
-            self.mesh.scopes().scoped.iter().filter(|(host, _)| !batch.prunes && !self.mesh.is_ephemeral(**host));
+        let kept = self.mesh.scopes().scoped.iter().filter(|(host, _)| !self.mesh.is_ephemeral(**host));
         kept.map(|(host, (scope, _))| (*host, scope.clone())).chain(batch.scopes.clone()).collect()
     }
 
     fn scope_edits(&self, batch: &Batch, now: Now) -> Result<Vec<Edit>, Failure> {
         let before = self.scopes_after(&Batch::default());
-        let after = self.scopes_after(batch);
-        let hosts: BTreeSet<_> = before.keys().chain(after.keys()).collect();
         let mut edits = Vec::new();
-        for host in hosts.into_iter().filter(|host| before.get(host) != after.get(host)) {
+        for (host, scope) in batch.scopes.iter().filter(|(host, scope)| before.get(host) != Some(scope)) {
             edits.extend(self.trust.set_scope(
                 &host.to_string(),
-                after.get(host).cloned(),
+                Some(scope.clone()),
                 &self.objects,
                 &self.mesh,
                 now,

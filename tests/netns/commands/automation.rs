@@ -85,10 +85,7 @@ fn a_mistake_changes_nothing_and_pruning_names_what_it_opens() {
     assert!(apply(&lab, &renamed, &[]).failure(1).contains("is the address of the service web"));
     assert_eq!(apply(&lab, &renamed, &["--prune"]).success(), "- service web\n+ service www\n2 changes made\n");
     lab.sh("host1", "weft dns list | grep 'printer.*(network)'; weft dns remove 192.0.2.7 --name printer");
-    assert_eq!(
-        apply(&lab, POLICY, &["--prune"]).success(),
-        "- gateway office\n- scope host2\n- service www\n3 changes made\n"
-    );
+    assert_eq!(apply(&lab, POLICY, &["--prune"]).success(), "- gateway office\n- service www\n2 changes made\n");
 }
 
 #[test]

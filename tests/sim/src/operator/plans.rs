@@ -61,6 +61,17 @@ fn pruning_names_a_policy_that_ends_and_a_container_whose_name_is_taken() {
 }
 
 #[test]
+fn pruning_keeps_the_scope_of_a_host_that_the_files_do_not_name() {
+    let mut network = Network::invited(2);
+    network.run(0, |peer, now| peer.set_scope("n1", &["dmz".to_owned()], now));
+    let documents = [outside_name("printer", "192.0.2.7")];
+    assert_eq!(network.plan(0, &documents, true).unwrap().changes.len(), 1);
+    let batch = network.batch(0, &documents, true, true).unwrap();
+    network.run(0, |peer, now| peer.apply(&batch, now));
+    assert_says(&network.objects(0), &["scope n1", "name printer"]);
+}
+
+#[test]
 fn a_changed_gateway_names_the_destinations_or_the_last_host_that_it_loses() {
     let mut network = shielded_service();
     network.apply(0, &[gateway("198.18.0.0/24", "n0")]);
