@@ -35,7 +35,7 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
         let line = format!("eval $(weft env 2>/dev/null); docker run -d --net weft {more} {BUSYBOX} sleep infinity");
         bed.sh(host, &line);
     };
-    run("node01", "--name app01 --hostname www --network-alias shop --label com.docker.compose.service=web");
+    run("node01", "--name app01 --hostname www --network-alias shop --network-alias web");
     run("node01", "--name app03 --network-alias shop");
     run("node02", "--name app02 --network-alias shop");
     run("node02", "--name own --dns 192.0.2.53");

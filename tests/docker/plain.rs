@@ -223,7 +223,7 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
     };
     let idle = format!("-d {BUSYBOX} sleep infinity");
     run("node01", "prod", "db", &idle);
-    run("node02", "test", "db", &format!("--net weft {idle}"));
+    run("node02", "test", "db", &format!("--net weft --network-alias db {idle}"));
     run("node01", "test", "app", &idle);
     run("node01", "tools", "app", &idle);
     bed.wait_for_ping("node01", "test-app-1", "db.prod.weft.local");

@@ -33,8 +33,8 @@ pub fn primary_name(docker: &DockerNames, domain: &str) -> Option<String> {
     names_without_project(&own, domain).pop()
 }
 
-/// Returns the names of a container that another Compose project may have too: its service, and the bare names that do
-/// not begin with its project.
+/// Returns the names of a container that another Compose project may have too: its service if it has that name, and the
+/// bare names that do not begin with its project.
 pub fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
     let Some(project) = project_of(&docker.labels) else {
         return BTreeSet::new();
@@ -49,7 +49,10 @@ pub fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
             claims.insert(Claim { project: project.clone(), name: name.to_owned() });
         }
     }
-    claims.extend(project_service(&docker.labels));
+    claims.extend(
+        project_service(&docker.labels)
+            .filter(|claim| docker.others().any(|name| name.eq_ignore_ascii_case(&claim.name))),
+    );
     claims
 }
 
@@ -58,7 +61,7 @@ fn names_without_project(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let hostname = docker.hostname.iter().filter(|hostname| is_bare_or_in_domain(hostname, &domain));
     let mut names: Vec<String> = Vec::new();
-    for name in [&docker.name].into_iter().chain(hostname).chain(docker.aliases.iter().map(|(_, alias)| alias)) {
+    for name in [&docker.name].into_iter().chain(hostname).map(String::as_str).chain(docker.aliases_and_service()) {
         let name = qualify(name, &domain);
         if !names.contains(&name) {
             names.push(name);

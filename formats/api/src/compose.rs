@@ -19,8 +19,54 @@ pub const HOOK_COMMENT: &str = "# Added by `weft setup compose`.";
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// The label with the name of the Compose service of a container.
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+/// The label that Compose gives to the containers of a service: `True` for those of `docker compose run`.
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+/// The label of a container that runs a step of a service, such as `pre_start`.
+const HOOK_LABEL: &str = "com.docker.compose.hook";
+/// The label with the version of Compose, which it gives to containers and to the images that it builds.
+const VERSION_LABEL: &str = "com.docker.compose.version";
 /// The folders that describe a host, and hold no data of an application.
 const SYSTEM_FOLDERS: [&str; 8] = ["/dev", "/etc", "/proc", "/run", "/sys", "/var/lib/docker", "/var/log", "/var/run"];
+
+/// The reason why a container has the labels of a Compose service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The container serves the service.
+    Replica,
+    /// The container is one of `docker compose run`.
+    OneOff,
+    /// The container runs a step of the service, such as `pre_start`.
+    Hook,
+    /// The container has only inherited the labels from an image that Compose has built, and is in no project.
+    Inherited,
+}
+
+impl Purpose {
+    /// Reads a container's labels. A container that has none of Compose's marks counts as a replica.
+    pub fn of(labels: &BTreeMap<String, String>) -> Self {
+        if labels.contains_key(HOOK_LABEL) {
+            return Self::Hook;
+        }
+        match labels.get(ONE_OFF_LABEL) {
+            Some(value) if value == "True" => Self::OneOff,
+            None if labels.contains_key(VERSION_LABEL) => Self::Inherited,
+            Some(_) | None => Self::Replica,
+        }
+    }
+
+    /// Returns whether the container has been given all labels of a service without serving it.
+    pub const fn is_task(self) -> bool {
+        matches!(self, Self::OneOff | Self::Hook)
+    }
+}
+
+/// Returns the project and the service for which Compose has created a container with these labels.
+pub fn created_for(labels: &BTreeMap<String, String>) -> Option<(&String, &String)> {
+    if Purpose::of(labels) == Purpose::Inherited {
+        return None;
+    }
+    labels.get(PROJECT_LABEL).zip(labels.get(SERVICE_LABEL))
+}
 
 /// The nicknames of hosts, in lower case.
 pub type Hosts = BTreeSet<String>;

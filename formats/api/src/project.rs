@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use weft_wire::NetworkKey;
 
 use crate::Cidr;
-use crate::compose::PROJECT_LABEL;
+use crate::compose::{PROJECT_LABEL, Purpose};
 
 /// The subdomain that holds the DNS records of all [`Claim`]s.
 pub const CLAIMS: &str = "_compose";
@@ -25,7 +25,16 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// Returns the Compose project or swarm stack of a container with these labels, in the form of one DNS label.
 pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
-    let project = labels.get(PROJECT_LABEL).or(labels.get(STACK_LABEL))?;
+    let of_compose = labels.get(PROJECT_LABEL).filter(|_| Purpose::of(labels) != Purpose::Inherited);
+    as_dns_label(of_compose.or(labels.get(STACK_LABEL))?)
+}
+
+/// Returns the Compose project or swarm stack of a Docker network with these labels, in the form of one DNS label.
+pub fn project_of_network(labels: &BTreeMap<String, String>) -> Option<String> {
+    as_dns_label(labels.get(PROJECT_LABEL).or(labels.get(STACK_LABEL))?)
+}
+
+fn as_dns_label(project: &str) -> Option<String> {
     if project.is_empty() {
         return None;
     }

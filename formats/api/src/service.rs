@@ -21,7 +21,7 @@ pub const HEALTHY: &str = "healthy";
 pub const STOPPING: &str = "stopping";
 /// The value of [`HEALTH_LABEL`] that `weft service drain` gives a container.
 pub const DRAINED: &str = "drained";
-/// The value of [`HEALTH_LABEL`] for a container of `docker compose run`, which is a backend of no service.
+/// The value of [`HEALTH_LABEL`] for a container of `docker compose run` or of a hook, which is a backend of no service.
 pub const ONE_OFF: &str = "one-off";
 /// The value of [`HEALTH_LABEL`] for a container that gets no clients, because its host is not its service's home.
 pub const NOT_AT_HOME: &str = "not-at-home";

@@ -1,6 +1,6 @@
 //! Finds the containers of the copies that get no clients, and builds the fence around them.
 
-use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL};
+use weft_api::compose::created_for;
 use weft_api::home::LocalCopy;
 use weft_api::{Cidr, ContainerId};
 use weft_rules::Fence;
@@ -48,7 +48,7 @@ impl Containers {
 
 /// Returns whether a record is of a copy's container, or of the container whose network that shares.
 fn belongs_to(record: &Endpoint, copy: &LocalCopy) -> bool {
-    let names = record.labels.get(PROJECT_LABEL).zip(record.labels.get(SERVICE_LABEL));
+    let names = record.labels.engine.as_ref().and_then(created_for);
     names.is_some_and(|(project, service)| copy.is_of(project, service))
         || record.interfaces.iter().any(|interface| copy.macs.contains(&interface.mac))
 }

@@ -13,7 +13,7 @@ mod feed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL};
+use weft_api::compose::created_for;
 use weft_api::discovery::{Container, Listing, Report};
 use weft_api::home::LocalCopy;
 use weft_router::frames::macs::bindings::BindingView;
@@ -263,7 +263,7 @@ impl Peer {
 }
 
 fn is_closed(container: &Container, closed: &BTreeSet<(String, String)>) -> bool {
-    let names = container.labels.get(PROJECT_LABEL).zip(container.labels.get(SERVICE_LABEL));
+    let names = created_for(&container.labels);
     closed.iter().any(|(project, service)| names == Some((project, service)))
 }
 

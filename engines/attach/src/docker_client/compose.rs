@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-use weft_api::compose::{PROJECT_LABEL, SERVICE_LABEL, State, is_of_system};
+use weft_api::compose::{Purpose, State, created_for, is_of_system};
 use weft_api::home::Storage;
 use weft_api::policy::NAMESPACE_LABEL;
 
 use super::call::escape;
 use super::model::{ContainerDetails, ContainerSummary, Image};
-use super::names::is_one_off;
 use super::{Docker, DockerError};
 
 const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
@@ -43,6 +42,11 @@ impl Replica {
     /// Reads an item of Docker's list; `None` if it serves no Compose service, or is being removed.
     pub(super) fn parse(summary: &ContainerSummary) -> Option<Self> {
         let labels = &summary.labels;
+        let (project, service) = created_for(labels)?;
+        let purpose = Purpose::of(labels);
+        if purpose == Purpose::Hook {
+            return None;
+        }
         let folder = PathBuf::from(labels.get(FOLDER_LABEL)?);
         let writable = summary.mounts.iter().filter(|mount| mount.is_writable);
         let mut written = Vec::from_iter(writable.filter_map(|mount| match mount.kind.as_str() {
@@ -52,10 +56,10 @@ impl Replica {
         }));
         written.sort();
         Some(Self {
-            project: labels.get(PROJECT_LABEL)?.clone(),
-            service: labels.get(SERVICE_LABEL)?.clone(),
+            project: project.clone(),
+            service: service.clone(),
             namespace: labels.get(NAMESPACE_LABEL).cloned(),
-            is_one_off: is_one_off(labels),
+            is_one_off: purpose == Purpose::OneOff,
             state: state_of(summary)?,
             created: summary.created,
             folder,

@@ -22,8 +22,9 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use serde_json::json;
 use thiserror::Error;
+use weft_api::compose::Purpose;
 use weft_api::docker_ports::PortRange;
-use weft_api::project::{Claim, project_of};
+use weft_api::project::{Claim, project_of, project_of_network};
 use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL, Protocol};
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
@@ -31,7 +32,7 @@ use weft_wire::MacAddr;
 
 use self::compose::Replica;
 use self::model::{Network, Plugin};
-use self::names::{is_one_off, parse_link};
+use self::names::parse_link;
 use call::{Call, escape};
 use model::{ContainerDetails, ContainerSummary, EventMessage};
 
@@ -80,7 +81,7 @@ pub struct DockerContainer {
 impl DockerContainer {
     /// Returns the names by which Docker resolves the container on the network of one endpoint.
     pub fn names_at(&self, endpoint: &str) -> DockerNames {
-        let mut names = self.names.clone();
+        let mut names = DockerNames { service: None, ..self.names.clone() };
         names.aliases.retain(|(id, _)| id.is_empty() || id == endpoint);
         names.aliases.extend(self.resolution.hostname.clone().map(|hostname| (String::new(), hostname)));
         names
@@ -502,7 +503,7 @@ impl Docker {
     /// Returns the Compose projects that have a network whose driver matches.
     pub async fn projects_on(&self, driver: impl Fn(&str) -> bool) -> Result<BTreeSet<String>, DockerError> {
         let networks = self.networks_with(|network| driver(network.carrier())).await?;
-        Ok(networks.iter().filter_map(|network| project_of(&network.labels)).collect())
+        Ok(networks.iter().filter_map(|network| project_of_network(&network.labels)).collect())
     }
 
     /// Moves stopped containers from a deleted network of this name to the new one, and returns their names. Docker
@@ -781,7 +782,7 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         replica,
         description,
         uses_discovery: summary.mounts.iter().any(|mount| mount.source.ends_with(weft_api::discovery::SOCKET)),
-        declared_service: summary.labels.get(NAME_LABEL).filter(|_| !is_one_off(&summary.labels)).cloned(),
+        declared_service: summary.labels.get(NAME_LABEL).filter(|_| !Purpose::of(&summary.labels).is_task()).cloned(),
         endpoints,
         has_resolver,
         ports: summary.ports.iter().filter_map(published_port).collect(),
@@ -1064,9 +1065,8 @@ mod tests {
         let named = DockerNames {
             name: "web".to_owned(),
             hostname: Some("www.weft.local".to_owned()),
-            aliases: [("e1", "w"), ("", "frontend"), ("", "web")]
-                .map(|(end, alias)| (end.to_owned(), alias.to_owned()))
-                .into(),
+            service: None,
+            aliases: [("e1", "w"), ("", "web")].map(|(end, alias)| (end.to_owned(), alias.to_owned())).into(),
             labels: [(SERVICE_LABEL, "frontend"), (SWARM_SERVICE, "web")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_api::compose::SERVICE_LABEL;
+use weft_api::compose::{Purpose, SERVICE_LABEL};
 use weft_api::project::{Claim, project_of};
 use weft_api::service;
 
@@ -13,18 +13,26 @@ pub struct DockerNames {
     pub name: String,
     /// The container's host name, with the domain if it was given one; `None` if Docker generated it.
     pub hostname: Option<String>,
-    /// The container's aliases on Docker's networks, as pairs of endpoint id and alias. The names of its Compose or
-    /// swarm services have an empty endpoint id.
+    /// The container's aliases on Docker's networks, as pairs of endpoint id and alias. The names of its swarm
+    /// service have an empty endpoint id.
     pub aliases: Vec<(String, String)>,
+    /// The Compose service of a replica to which Compose could give no alias, as with `network_mode: bridge`. It names the
+    /// container where that is attached without a Docker network.
+    pub service: Option<String>,
     /// The container's labels, including its image's and the result of its health check
     /// ([`weft_api::service::HEALTH_LABEL`]).
     pub labels: BTreeMap<String, String>,
 }
 
 impl DockerNames {
-    /// Returns the container's host name and aliases.
+    /// Returns the container's host name, aliases and service.
     pub fn others(&self) -> impl Iterator<Item = &str> {
-        self.hostname.iter().chain(self.aliases.iter().map(|(_, alias)| alias)).map(String::as_str)
+        self.hostname.as_deref().into_iter().chain(self.aliases_and_service())
+    }
+
+    /// Returns the container's aliases on all networks, and its service.
+    pub fn aliases_and_service(&self) -> impl Iterator<Item = &str> {
+        self.aliases.iter().map(|(_, alias)| alias).chain(&self.service).map(String::as_str)
     }
 }
 
@@ -46,16 +54,17 @@ pub struct NameSources<'a> {
 
 impl NameSources<'_> {
     /// Returns the names that somebody chose, without the ones that Docker generated. A one-off
-    /// container keeps the labels by which policies select it, but declares and serves no service.
+    /// container or a hook keeps the labels by which policies select it, but declares and serves no service.
     pub fn names(mut self) -> DockerNames {
-        if is_one_off(&self.labels) {
+        if Purpose::of(&self.labels).is_task() {
             self.labels.remove(service::NAME_LABEL);
             self.labels.insert(service::HEALTH_LABEL.to_owned(), service::ONE_OFF.to_owned());
         }
         let hostname = if is_generated_name(&self.hostname, self.id) { None } else { Some(self.hostname) };
         let mut aliases = self.aliases;
-        aliases.extend(aliases_at(String::new(), services(&self.labels)));
         aliases.retain(|(_, alias)| !is_generated_name(alias, self.id));
+        let service = compose_service(&self.labels).filter(|_| aliases.is_empty()).cloned();
+        aliases.extend(aliases_at(String::new(), swarm_services(&self.labels)));
         DockerNames {
             name: self.name.trim_start_matches('/').to_owned(),
             hostname: match self.domain.as_str() {
@@ -63,6 +72,7 @@ impl NameSources<'_> {
                 domain => hostname.map(|host| format!("{host}.{domain}")),
             },
             aliases,
+            service,
             labels: self.labels,
         }
     }
@@ -80,22 +90,22 @@ pub fn is_generated_name(name: &str, id: &str) -> bool {
 
 /// Returns the Compose or stack service that a container with these labels belongs to, if any.
 pub fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim> {
-    Some(Claim { project: project_of(labels)?, name: services(labels).pop()?.to_ascii_lowercase() })
+    let name = swarm_services(labels).pop().or_else(|| compose_service(labels).cloned())?;
+    Some(Claim { project: project_of(labels)?, name: name.to_ascii_lowercase() })
 }
 
-/// Returns the service names of a container with these labels. The last is the name in its Compose or stack file.
-fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
-    let of_compose = if is_one_off(labels) { None } else { labels.get(SERVICE_LABEL) };
-    let of_swarm = labels.get(SWARM_SERVICE);
+/// Returns the Compose service of which a container with these labels is a replica.
+fn compose_service(labels: &BTreeMap<String, String>) -> Option<&String> {
+    labels.get(SERVICE_LABEL).filter(|_| Purpose::of(labels) == Purpose::Replica)
+}
+
+/// Returns the names of the swarm service of a container with these labels. The last is the name in its stack's file.
+fn swarm_services(labels: &BTreeMap<String, String>) -> Vec<String> {
+    let service = labels.get(SWARM_SERVICE).map(String::as_str);
     // `docker stack deploy shop` calls the service `web` of its file `shop_web`.
     let stack = labels.get(STACK).map(|stack| format!("{stack}_"));
-    let in_stack = of_swarm.and_then(|name| name.strip_prefix(&stack?));
-    of_compose.into_iter().chain(of_swarm).map(String::as_str).chain(in_stack).map(str::to_owned).collect()
-}
-
-/// Returns whether a container is one of `docker compose run`, which has the labels of a service but does not serve it.
-pub(super) fn is_one_off(labels: &BTreeMap<String, String>) -> bool {
-    labels.get(ONE_OFF).is_some_and(|value| value == "True")
+    let in_stack = service.and_then(|name| name.strip_prefix(&stack?));
+    service.into_iter().chain(in_stack).map(str::to_owned).collect()
 }
 
 /// Returns the alias and the container of a link: `NAME`, `NAME:ALIAS` or `/NAME:/CLIENT/ALIAS`.
@@ -106,7 +116,6 @@ pub(super) fn parse_link(link: &str) -> (String, String) {
 }
 
 pub(super) const SWARM_SERVICE: &str = "com.docker.swarm.service.name";
-const ONE_OFF: &str = "com.docker.compose.oneoff";
 const STACK: &str = "com.docker.stack.namespace";
 /// The length of the short container id, which Docker uses as a host name and an alias.
 const SHORT_ID_LEN: usize = 12;
@@ -115,6 +124,7 @@ const SHORT_ID_LEN: usize = 12;
 mod tests {
     use super::*;
 
+    const ONE_OFF: &str = "com.docker.compose.oneoff";
     const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 
     #[test]
@@ -134,6 +144,47 @@ mod tests {
         let chosen = sources("1f0e9c2b7a5f").names();
         assert_eq!(chosen.hostname.as_deref(), Some("1f0e9c2b7a5f"));
         assert!(chosen.aliases.is_empty());
+    }
+
+    #[test]
+    fn a_hook_is_in_its_project_but_serves_nothing() {
+        let hook = of_shop(&[("com.docker.compose.hook", "pre_start"), (service::NAME_LABEL, "app")], &[]);
+        assert_eq!(crate::names::of_container(&hook, "local"), ["c1.local", "c1.shop.local"]);
+        assert!(!hook.labels.contains_key(service::NAME_LABEL));
+        assert_eq!(hook.labels[service::HEALTH_LABEL], service::ONE_OFF);
+    }
+
+    #[test]
+    fn the_labels_of_a_built_image_give_no_name_and_no_project() {
+        let console = of_shop(&[], &[]);
+        assert_eq!(crate::names::of_container(&console, "local"), ["c1.local"]);
+        assert_eq!(project_service(&console.labels), None);
+    }
+
+    #[test]
+    fn a_replica_with_aliases_has_its_services_name_only_if_that_is_among_them() {
+        for (aliases, has_name) in [(&["c1"][..], false), (&["c1", "web"], true)] {
+            let names = crate::names::of_container(&of_shop(&[(ONE_OFF, "False")], aliases), "local");
+            for name in ["web.local", "web.shop.local"] {
+                assert_eq!(names.iter().any(|own| own == name), has_name, "{names:?}");
+            }
+        }
+    }
+
+    /// Returns the names of a container of the image that Compose has built for the service `web` of the project `shop`.
+    fn of_shop(more_labels: &[(&str, &str)], aliases: &[&str]) -> DockerNames {
+        let of_image =
+            [("com.docker.compose.project", "shop"), (SERVICE_LABEL, "web"), ("com.docker.compose.version", "5.8.1")];
+        let labels = of_image.iter().chain(more_labels);
+        let sources = NameSources {
+            id: ID,
+            name: "/c1",
+            hostname: String::new(),
+            domain: String::new(),
+            aliases: aliases.iter().map(|alias| ("e1".to_owned(), (*alias).to_owned())).collect(),
+            labels: labels.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
+        };
+        sources.names()
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use tracing::{info, warn};
-use weft_api::project::{HOST_NETWORK, ProjectNetwork, project_of};
+use weft_api::project::{HOST_NETWORK, ProjectNetwork, project_of_network};
 use weft_api::types::{self, JoinNetwork};
 use weft_api::{Cidr, Client, ContainerId};
 use weft_attach::docker_client::Docker;
@@ -57,7 +57,7 @@ pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow:
     let default = router.network().await?;
     let mut reports = Vec::new();
     for network in docker.networks(|_| true).await?.into_iter().filter(|network| network.scope != "swarm") {
-        let project = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of(&network.labels));
+        let project = network.options.get(PROJECT_OPTION).cloned().or_else(|| project_of_network(&network.labels));
         let Some(project) = project.or_else(|| is_bridged(&network).then(String::new)) else {
             continue;
         };

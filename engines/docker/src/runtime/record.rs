@@ -191,9 +191,8 @@ mod tests {
             names: DockerNames {
                 name: "app01".to_owned(),
                 hostname: None,
-                aliases: [("e1", "a"), ("", "app")]
-                    .map(|(endpoint, alias)| (endpoint.to_owned(), alias.to_owned()))
-                    .into(),
+                aliases: vec![("e1".to_owned(), "a".to_owned())],
+                service: None,
                 labels: BTreeMap::from([(SERVICE.to_owned(), "app".to_owned())]),
             },
             is_running: false,

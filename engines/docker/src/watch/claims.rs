@@ -29,25 +29,27 @@ pub(super) async fn reconcile(
         .collect();
 
     let mut wanted = BTreeSet::new();
+    // The services whose containers have their name on no network, as with `use_service_name_alias: false`.
+    let mut withheld = BTreeSet::new();
     for container in containers {
         // Under the container's own id a claim would be suspended with its names.
         let holder = Owner::Compose.id(container.id.short())?;
-        if let Some(claim) = &container.service {
-            wanted.insert((holder.clone(), claim.clone()));
-        }
-        match inventory.names_of(container) {
-            Some(names) => wanted.extend(claims(names, domain).into_iter().map(|claim| (holder.clone(), claim))),
+        if let Some(names) = inventory.names_of(container) {
+            let own = claims(names, domain);
+            withheld.extend(container.service.as_ref().filter(|service| !own.contains(service)));
+            wanted.extend(own.into_iter().map(|claim| (holder.clone(), claim)));
+        } else {
             // Docker's list has no aliases, so a stopped container keeps the claims that it had while running.
-            None => wanted.extend(registered.iter().filter(|(of, _)| *of == holder).cloned()),
+            wanted.extend(registered.iter().filter(|(of, _)| *of == holder).cloned());
+            wanted.extend(container.service.clone().map(|claim| (holder, claim)));
         }
     }
 
     // A project keeps the names of removed containers while it has others here, so that no other project answers for them.
     let present: BTreeSet<Claim> = wanted.iter().map(|(_, claim)| claim.clone()).collect();
     let projects: BTreeSet<&String> = present.iter().map(|claim| &claim.project).collect();
-    wanted.extend(
-        registered.iter().filter(|(_, claim)| projects.contains(&claim.project) && !present.contains(claim)).cloned(),
-    );
+    let absent = registered.iter().filter(|(_, claim)| !present.contains(claim) && !withheld.contains(claim));
+    wanted.extend(absent.filter(|(_, claim)| projects.contains(&claim.project)).cloned());
 
     for (holder, claim) in wanted.difference(&registered) {
         match add_name(router, holder, &claim.record(domain), CLAIM_ADDRESS).await {

@@ -222,9 +222,13 @@ impl Facts {
             is_plain,
             ..LocalCopy::default()
         };
+        let has_replicas = own.iter().any(|(_, replica)| !replica.is_one_off);
         for (container, replica) in own {
-            let written = replica.written.iter().filter(|storage| self.is_local_data(storage, checkout, host));
-            copy.storage.extend(written.cloned());
+            // `docker compose run` can add volumes that the service does not have.
+            if !(replica.is_one_off && has_replicas) {
+                let written = replica.written.iter().filter(|storage| self.is_local_data(storage, checkout, host));
+                copy.storage.extend(written.cloned());
+            }
             copy.has_run |= replica.state != State::Created;
             if is_plain {
                 continue;

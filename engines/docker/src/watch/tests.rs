@@ -86,6 +86,9 @@ fn a_project_claims_a_containers_names_until_the_container_is_removed() {
             let container = contents.containers.get_mut(DB).unwrap();
             container["Config"]["Labels"] = labels.clone();
             container["Labels"] = labels;
+            if running {
+                container["NetworkSettings"]["Networks"]["n"]["Aliases"] = json!(["db", "www"]);
+            }
         };
         let mut names = async || {
             reconcile_twice(&mut watch, &api).await;
