@@ -267,6 +267,7 @@ impl Services {
             services: self.published.to_vec(),
             ingress: self.ingress.iter().copied().filter(|cidr| gateways.is_active(&Gateway::ingress(*cidr))).collect(),
             docker_subnets: docker_subnets.to_vec(),
+            ..Publishing::default()
         };
         let mut rules = if is_exposed || !publishing.services.is_empty() {
             let mut routed = all.clone();

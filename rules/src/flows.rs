@@ -358,7 +358,7 @@ mod tests {
         let ingress = vec!["10.32.0.7/12".parse().unwrap()];
         HostFlows {
             services: ServiceRules {
-                host: Some(Publishing { services: services.clone(), ingress, docker_subnets: Vec::new() }),
+                host: Some(Publishing { services: services.clone(), ingress, ..Publishing::default() }),
                 services,
                 reachable: containers.clone().into(),
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],

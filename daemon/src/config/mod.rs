@@ -17,7 +17,7 @@ use weft_dns::Domain;
 use weft_gossip::PeerInfo;
 use weft_ipam::{BootstrapMode, LeaseTimes, MAX_POOLS, SafetyRules, Subnet};
 use weft_kubernetes::{Account, AccountError};
-use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig};
+use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig, PRECEDENCE_FILE};
 use weft_linux::switch::bridge_link;
 use weft_peer::{AdvertisedName, IpamConfig, MeshConfig, convert};
 use weft_router::ParseTargetError;
@@ -188,6 +188,7 @@ impl Config {
             has_docker_names: self.host.has_docker_names,
             bridge_links: self.host.state_dir.join(bridge_link::LIST_FILE),
             host_timeout: self.host.state_dir.join(HOST_TIMEOUT_FILE),
+            precedence: self.host.state_dir.join(PRECEDENCE_FILE),
         }
     }
 }

@@ -6,10 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weft_api::Cidr;
+use weft_api::service::Protocol;
 use weft_wire::Network;
 
 use crate::policy::{Container, ContainerList, Labels};
-use crate::service::Service;
+use crate::service::{Service, Sockets};
 
 /// The services of one client, and the containers that may serve them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub struct Publishing {
     pub ingress: Vec<Cidr>,
     /// The subnets of Docker's bridges on this host.
     pub docker_subnets: Vec<Cidr>,
+    /// The sockets of the host's programs that keep their clients, which only the kernel driver knows.
+    pub spared: Sockets,
 }
 
 /// A published service, with one ingress address from which the host forwards its connections.
@@ -84,6 +87,13 @@ pub struct ReturnRoute {
 }
 
 impl Publishing {
+    /// Returns the ports that are published at the host's own addresses, where its programs may listen too.
+    pub fn ports_at_own_addresses(&self) -> BTreeSet<(Protocol, u16)> {
+        let services = self.services.iter();
+        let at_own = services.filter(|service| service.publication().is_some_and(|own| own.address.is_none()));
+        at_own.flat_map(|service| service.published_ports()).map(|port| (port.protocol, port.port)).collect()
+    }
+
     /// Returns each service once for each ingress address by which it is published. Services with a floating address
     /// come first, since that address is also among the host's own.
     pub(crate) fn published_services(&self) -> Vec<PublishedService<'_>> {

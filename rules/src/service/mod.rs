@@ -15,6 +15,7 @@ mod choice;
 mod destinations;
 mod inputs;
 mod object;
+mod precedence;
 mod table;
 
 pub use backends::{ServiceBackends, address_conflict_warning, balance};
@@ -23,4 +24,5 @@ pub(crate) use inputs::PublishedService;
 pub use inputs::{Publishing, ReturnRoute, ServiceRules};
 pub(crate) use object::is_name;
 pub use object::{Service, ServiceError, check, check_clients, parse_address, parse_clients};
+pub use precedence::{Precedence, Sockets, is_in_use};
 pub use table::{Builder, TABLE, USE_MEMORY, idle_table, unanswered_set, used_set};

@@ -37,7 +37,7 @@ use crate::nft::{
 use crate::policy::ContainerList;
 use crate::service::backends::balance;
 use crate::service::destinations::{Destination, Destinations};
-use crate::service::{PublishedService, Publishing, Service, ServiceRules, choice};
+use crate::service::{PublishedService, Publishing, Service, ServiceRules, Sockets, choice};
 use crate::tables::stray_resets;
 
 /// The id of the nftables table of services.
@@ -261,12 +261,16 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
         let clients = versioned(&format!("clients_{}", service.spec().name), ip);
         table.add_chain(clients.clone(), admit(service, ip, name));
         for port in &ports {
-            let new =
-                match_published_address(match_protocol(port).eq(Field::Dport, port.port), Field::Daddr, published);
+            let new = match_protocol(port).eq(Field::Dport, port.port);
+            let to_port = match_protocol(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port);
+            let (Some(new), Some(translated)) = (
+                match_published_address(new, Field::Daddr, published, port, &host.spared),
+                match_published_address(to_port, Field::OriginalDaddr, published, port, &host.spared),
+            ) else {
+                continue;
+            };
             arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
 
-            let to_port = match_protocol(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port);
-            let translated = match_published_address(to_port, Field::OriginalDaddr, published);
             let to_backend = translated.clone().in_subnet(Field::Daddr, subnet);
             if service.options().publish_local {
                 for clients in published.translated_clients() {
@@ -283,13 +287,31 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
     arrive
 }
 
-/// Extends a rule to match if `field` is an address at which a service can be published.
-fn match_published_address(rule: Rule, field: fn(Ip) -> Field, published: PublishedService<'_>) -> Rule {
+/// Extends a rule to match if `field` is an address at which a service can publish a port. That excludes those on which a
+/// spared program listens; returns `None` if it listens on all.
+fn match_published_address(
+    rule: Rule,
+    field: fn(Ip) -> Field,
+    published: PublishedService<'_>,
+    port: &Port,
+    spared: &Sockets,
+) -> Option<Rule> {
     let ip = Ip::of(published.ingress.addr());
-    match published.floating_address {
-        Some(addr) => rule.eq(field(ip), addr),
-        None => rule.not_in_subnet(field, published.ingress.subnet()).not_in_subnet(field, loopback(ip)),
+    if let Some(addr) = published.floating_address {
+        return Some(rule.eq(field(ip), addr));
     }
+    let mut rule = rule.not_in_subnet(field, published.ingress.subnet()).not_in_subnet(field, loopback(ip));
+    for (_, socket) in spared.iter().filter(|(own, socket)| *own == port.protocol && socket.port() == port.port) {
+        let addr = socket.ip().to_canonical();
+        // A socket on all IPv6 addresses usually accepts IPv4 too.
+        if addr.is_unspecified() && (addr.is_ipv6() || ip == Ip::V4) {
+            return None;
+        }
+        if Ip::of(addr) == ip {
+            rule = rule.ne(field(ip), addr);
+        }
+    }
+    Some(rule)
 }
 
 /// Builds the chain that passes the clients which a service admits on to the chain `published`. All other clients reach

@@ -30,13 +30,14 @@ fn a_firewall_that_drops_by_default_admits_only_what_each_feature_promises() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_published_port_admits_only_listed_clients_and_warns_of_a_program_on_that_port() {
+fn a_published_port_admits_only_listed_clients_and_stays_with_its_first_holder() {
     let lab = Lab::up("taken", 3, 1, &[]);
-    let _servers = ["c1", "host2"].map(|node| lab.helper(node, &["service-serve"]));
+    let _backend = lab.helper("c1", &["service-serve"]);
+    let program = lab.helper("host2", &["service-serve"]);
     let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c1"]);
     let add = "weft service add web --port 8080 --label app=web --publish 8080 --publish-from 198.18.0.3/32";
     let added = lab.ok("host1", &["sh", "-c", add]);
-    let warning = "on host2, a program listens on 8080/tcp";
+    let warning = "on host2, a program listens on 8080/tcp and keeps its clients";
     assert!(added.contains("for 198.18.0.3/32") && added.contains(warning), "{added}");
     assert_eq!(added.matches("a program listens").count(), 1, "{added}");
     eventually("a check names the host", PROPAGATION_TIMEOUT, || {
@@ -44,18 +45,27 @@ fn a_published_port_admits_only_listed_clients_and_warns_of_a_program_on_that_po
         ensure(checked.contains(warning), checked)
     });
 
-    eventually("the admitted client reaches the backend", PROPAGATION_TIMEOUT, || {
-        let answers = call_service(&lab, "host3", "198.18.0.2:8080", 3);
-        ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{answers:?}"))
+    let wait_for = |what: &str, client: &str, host: &str, server: &str| {
+        eventually(what, PROPAGATION_TIMEOUT, || {
+            let answers = call_service(&lab, client, &format!("{host}:8080"), 3);
+            ensure(answers.iter().all(|answer| answer.starts_with(server.trim())), format!("{answers:?}"))
+        });
+    };
+    wait_for("the admitted client reaches the backend", "host3", "198.18.0.1", &backend);
+    wait_for("the program keeps its clients", "host3", "198.18.0.2", "198.18.0.2");
+    drop(program);
+    wait_for("the service gets the free port", "host3", "198.18.0.2", &backend);
+
+    let _programs = ["host1", "host2"].map(|node| lab.helper(node, &["service-serve"]));
+    wait_for("the program gets its port back", "host3", "198.18.0.2", "198.18.0.2");
+    let from_host_program = ["198.18.0.1 198.18.0.2".to_owned()];
+    wait_for_replies(&lab, "another client reaches the host's program", "host2", "198.18.0.1:8080", &from_host_program);
+    lab.sh("host1", "weft restart");
+    eventually("a check names the later program", PROPAGATION_TIMEOUT, || {
+        let checked = lab.exec("host1", &["weft", "check"]).stdout;
+        ensure(checked.contains("the service had the port first"), checked)
     });
-    let from_host_program = ["198.18.0.2 198.18.0.1".to_owned()];
-    wait_for_replies(
-        &lab,
-        "another client reaches the host's own program",
-        "host1",
-        "198.18.0.2:8080",
-        &from_host_program,
-    );
+    wait_for("a later program takes nothing", "host3", "198.18.0.1", &backend);
 }
 
 #[test]

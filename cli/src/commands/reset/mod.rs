@@ -318,6 +318,8 @@ pub(super) async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>
         gateway_bridge::remove_tables()?;
     }
     reconcile::restore_host_timeout(&args.state_dir.join(reconcile::HOST_TIMEOUT_FILE));
+    // Most hosts have no such file.
+    let _ = std::fs::remove_file(args.state_dir.join(reconcile::PRECEDENCE_FILE));
     reconcile::remove_routing_rules(&links, bridge).await?;
     // The rules are identified by their table; the address was removed with the bridge.
     remove_dns_address(&links, bridge, Ipv4Addr::UNSPECIFIED).await?;

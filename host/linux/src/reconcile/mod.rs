@@ -67,6 +67,7 @@ use guards::GuardTable;
 pub use host_timeout::{HOST_TIMEOUT_FILE, restore_host_timeout};
 use links::{Links, Switch, Switches};
 use listeners::Listeners;
+pub use listeners::PRECEDENCE_FILE;
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
 use rules::Rules;
@@ -99,6 +100,8 @@ pub struct KernelConfig {
     pub bridge_links: PathBuf,
     /// The file that records the host's own timeout for half-closed connections while services need a longer one.
     pub host_timeout: PathBuf,
+    /// The file that records who had each published port first.
+    pub precedence: PathBuf,
 }
 
 impl KernelConfig {
@@ -244,7 +247,13 @@ impl Kernel {
         let translation_changed = kernel.translation_changed.clone();
         kernel.start_part(Part::Flows, |all| &all.flows, |context| Flows::new(context, translation_changed)).await?;
         kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges::new).await?;
-        kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
+        kernel
+            .start_part(
+                Part::Listeners,
+                |all| &all.listeners,
+                |context| Listeners { precedence_file: context.config.precedence.clone() },
+            )
+            .await?;
         kernel.start_part(Part::Fence, |all| &all.fence, |_| GuardTable::fence()).await?;
         kernel.start_part(Part::Published, |all| &all.published, |_| GuardTable::published()).await?;
         let translation_changed = kernel.translation_changed.clone();
@@ -280,8 +289,10 @@ impl Kernel {
         field: fn(&Desired) -> &Versioned<R>,
     ) -> Result<(), StartError> {
         let translation_changed = self.translation_changed.clone();
-        self.start_part(part, field, |context| HostTable::new(translation_changed, context.config.host_timeout.clone()))
-            .await
+        self.start_part(part, field, |context| {
+            HostTable::new(translation_changed, context.config.host_timeout.clone(), context.config.precedence.clone())
+        })
+        .await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weft_rules::gateway::{self, Gateway};
 use weft_rules::nft::{Table, TableId};
 use weft_rules::policy::{self, Policy};
-use weft_rules::service::{self, Service};
+use weft_rules::service::{self, Publishing, Service, Sockets};
 use weft_rules::tables::interlock;
 use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
@@ -32,6 +32,12 @@ pub(super) trait Rules: Clone {
     fn interlock(&self) -> Option<Table> {
         None
     }
+    /// Returns the services that the host publishes, if the table has their rules.
+    fn publishing(&self) -> Option<&Publishing> {
+        None
+    }
+    /// Leaves the clients of these sockets out of the published ports.
+    fn spare(&mut self, _sockets: &Sockets) {}
 }
 
 impl Rules for PolicyRules {
@@ -95,6 +101,16 @@ impl Rules for ServiceRules {
         }
         if let Some(host) = &mut self.host {
             host.services.retain(|service| !is_chosen(service));
+        }
+    }
+
+    fn publishing(&self) -> Option<&Publishing> {
+        self.host.as_ref()
+    }
+
+    fn spare(&mut self, sockets: &Sockets) {
+        if let Some(host) = &mut self.host {
+            host.spared.clone_from(sockets);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::{info, warn};
 use weft_rules::nft::Table;
 use weft_rules::tables::interlock;
@@ -13,6 +14,7 @@ use weft_rules::{Versioned, policy, service};
 use super::driver::{Outcome, Pace, Reconcile};
 use super::flows::TranslationChanged;
 use super::host_timeout::{self, restore_host_timeout};
+use super::listeners::{SPARED_PORT_CHECK_INTERVAL, SparedPrograms};
 use super::refused::RefusedObjects;
 use super::rules::Rules;
 use crate::firewall::nftables::{self, Synced, TableWriter};
@@ -30,13 +32,20 @@ pub(super) struct HostTable<R: Rules> {
     interlock: Option<Interlock>,
     /// The file for [`host_timeout`], which only the table of services uses.
     timeout_file: PathBuf,
+    /// The programs that keep a published port, which only the table of services has.
+    spared: Option<SparedPrograms>,
     translation_changed: TranslationChanged,
 }
 
 impl<R: Rules> HostTable<R> {
-    pub(super) fn new(translation_changed: TranslationChanged, timeout_file: PathBuf) -> Self {
+    pub(super) fn new(
+        translation_changed: TranslationChanged,
+        timeout_file: PathBuf,
+        precedence_file: PathBuf,
+    ) -> Self {
         Self {
             timeout_file,
+            spared: (R::TABLE == service::TABLE).then(|| SparedPrograms::new(precedence_file)),
             translation_changed,
             builder: R::Builder::default(),
             table: None,
@@ -55,7 +64,11 @@ impl<R: Rules> HostTable<R> {
     }
 
     fn build(&mut self, rules: &Versioned<R>) {
-        self.table = self.refused.closed_in(&**rules).build(&mut self.builder);
+        let mut effective = self.refused.closed_in(&**rules);
+        if let Some(spared) = self.spared.as_ref().filter(|spared| !spared.sockets.is_empty()) {
+            effective.to_mut().spare(&spared.sockets);
+        }
+        self.table = effective.build(&mut self.builder);
         self.built_version = rules.version();
     }
 }
@@ -74,7 +87,12 @@ impl<R: Rules> Reconcile for HostTable<R> {
         if self.built_version == 0 && !rules.is_complete() && nftables::exists(R::TABLE) {
             return Outcome { is_deferred: true, ..Outcome::default() };
         }
-        if self.refused.expire(rules) || self.built_version != rules.version() {
+        let spares_others = self
+            .spared
+            .as_mut()
+            .zip(rules.publishing())
+            .is_some_and(|(spared, publishing)| spared.update(publishing, rules.is_complete()));
+        if self.refused.expire(rules) || spares_others || self.built_version != rules.version() {
             self.build(rules);
         }
 
@@ -105,6 +123,9 @@ impl<R: Rules> Reconcile for HostTable<R> {
 
         let mut outcome = Outcome::with_errors(synced.err());
         outcome.errors.extend(self.refused.errors());
+        if outcome.errors.is_empty() && self.spared.as_ref().is_some_and(SparedPrograms::must_be_watched) {
+            outcome.next = Some(Instant::now() + SPARED_PORT_CHECK_INTERVAL);
+        }
         outcome
     }
 

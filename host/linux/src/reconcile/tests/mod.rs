@@ -51,6 +51,7 @@ impl Host {
             port_prefix: "weftpl",
             bridge_links: folder.path().join("joined"),
             host_timeout: folder.path().join(HOST_TIMEOUT_FILE),
+            precedence: folder.path().join(PRECEDENCE_FILE),
         };
         let mut started = Kernel::start(config.clone(), Default::default()).await.unwrap();
         let reports = Arc::<Mutex<Vec<_>>>::default();

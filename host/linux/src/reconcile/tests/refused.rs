@@ -48,7 +48,8 @@ impl Rules for Matches {
 fn only_the_objects_that_the_kernel_refuses_are_closed() {
     in_namespace(async |_, _| {
         let folder = tempfile::tempdir().unwrap();
-        let mut part = HostTable::new(TranslationChanged::default(), folder.path().join("timeout"));
+        let mut part =
+            HostTable::new(TranslationChanged::default(), folder.path().join("timeout"), folder.path().join("ports"));
         let mut rules = Versioned::<Matches>::default();
         for too_large in [&[][..], &[3, 17], &[17], &[]] {
             let objects = (0..20).map(|number| {
