@@ -9,10 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use rand_core::Rng;
 
+use crate::client::Endpoint;
 use crate::labels::{LOCALHOST, Labels, LabelsBuf};
 use crate::query::{Header, PLAIN_UDP, Query, QueryError, Transport, class, flag, kind};
 use crate::reply::{Code, Data, Reply};
-use crate::{Client, Domain, Name, NameTable};
+use crate::{Client, Domain, Name, NameTable, declared};
 
 /// The data from which the resolver answers a query.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +70,7 @@ pub fn answer(
     is_elsewhere: impl Fn(IpAddr) -> bool,
     rng: &mut impl Rng,
 ) -> QueryAction {
-    answer_by(query, transport, view, rng, |query| find(query, view, false, is_elsewhere))
+    answer_by(query, transport, view, rng, |query| find(query, view, None, is_elsewhere))
 }
 
 /// Answers a raw query with the result of `look_up`, or forwards it if there is none.
@@ -148,16 +149,17 @@ fn must_wait(query: &Query<'_>, view: &View<'_>) -> bool {
         return false;
     };
     match classify(query.name, query.kind, view) {
-        Some(Zone::Inside(Some(name))) => client.must_wait(&name),
+        Some(Zone::Inside(Some(name))) => client.must_wait(&name, view.table),
         Some(_) | None => false,
     }
 }
 
-/// Looks a query up; returns `None` if this resolver is not authoritative for it.
+/// Looks a query up; returns `None` if this resolver is not authoritative for it. `endpoints` are those of a client on
+/// Docker's networks, which has Docker's resolver too.
 pub(crate) fn find(
     query: &Query<'_>,
     view: &View<'_>,
-    has_other_resolver: bool,
+    endpoints: Option<&[Endpoint]>,
     is_elsewhere: impl Fn(IpAddr) -> bool,
 ) -> Option<Lookup> {
     let kind = query.kind;
@@ -173,7 +175,7 @@ pub(crate) fn find(
         return Some(Lookup::Refused(Code::Refused));
     }
     // A bare label that weft does not have may be a name of Docker's, or of the host's servers.
-    let leaves_unknown_names = has_other_resolver && !query.name.is_within(view.domain.wire());
+    let leaves_unknown_names = endpoints.is_some() && !query.name.is_within(view.domain.wire());
     Some(match zone {
         Zone::Apex if kind == kind::SOA => Lookup::Authority,
         Zone::Apex if kind == kind::ANY => Lookup::Any,
@@ -186,7 +188,8 @@ pub(crate) fn find(
             if in_project.is_none() && !exists && leaves_unknown_names {
                 return None;
             }
-            let addresses = in_project.unwrap_or_else(|| view.table.lookup(&name));
+            let addresses = in_project
+                .unwrap_or_else(|| declared::lookup(&name, view.client, endpoints.unwrap_or_default(), view.table));
             if !addresses.is_empty() {
                 of_type(kind, prefer_reachable(addresses, is_elsewhere))
             } else if exists {

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{Name, NameTable};
 
 /// The local containers for which names resolve in their own way, by their addresses.
@@ -38,10 +40,21 @@ pub enum Client {
     Pending(Arc<BTreeSet<Name>>),
 }
 
+/// A container's interface to one of weft's Docker networks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// The first address of the interface.
+    pub address: IpAddr,
+    /// The name of the Docker network in lower case, once it is known.
+    pub network: Option<String>,
+    /// True on a project network, whose clients get no container that they share no network with.
+    pub is_of_project: bool,
+}
+
 impl Client {
     /// Returns whether the meaning of a name depends on the client's project, which is not known yet.
-    pub(crate) fn must_wait(&self, name: &Name) -> bool {
-        matches!(self, Self::Pending(names) if names.contains(name))
+    pub(crate) fn must_wait(&self, name: &Name, table: &NameTable) -> bool {
+        matches!(self, Self::Pending(names) if names.contains(name) || table.is_declared(name))
     }
 
     /// Returns the addresses, possibly none, of a name in the client's project; `None` if the project has no such name.

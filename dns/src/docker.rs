@@ -20,10 +20,11 @@ use serde::{Deserialize, Serialize};
 use weft_wire::Network;
 
 use crate::answer::{Lookup, answer_by, find, of_type};
+pub use crate::client::Endpoint;
 use crate::name::{DOCKER_ZONE, encode};
 use crate::query::{Query, kind};
 use crate::reply::Code;
-use crate::{Client, Name, QueryAction, Transport, View};
+use crate::{Client, Name, QueryAction, Transport, View, declared};
 
 /// The circumstances of a query that Docker's plugin passes on from a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,17 +35,6 @@ pub struct Origin {
     pub transport: Transport,
     /// True if a name that weft lacks is to be forwarded. Otherwise it is refused, and the plugin asks Docker.
     pub forwards: bool,
-}
-
-/// A container's interface to one of weft's Docker networks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Endpoint {
-    /// The first address of the interface.
-    pub address: IpAddr,
-    /// The name of the Docker network in lower case, once it is known.
-    pub network: Option<String>,
-    /// True on a project network, whose clients get no container that they share no network with.
-    pub is_of_project: bool,
 }
 
 /// Returns the names of a container's unlisted records, without the domain. `aliases` are all its other names.
@@ -111,7 +101,7 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
     }
 
     fn as_weft(&self, query: &Query<'_>) -> Option<Lookup> {
-        let found = find(query, self.view, true, |addr| self.endpoint_towards(addr).is_none())?;
+        let found = find(query, self.view, Some(self.endpoints), |addr| self.endpoint_towards(addr).is_none())?;
         if !self.endpoints.iter().any(|endpoint| endpoint.is_of_project) {
             return Some(found);
         }
@@ -162,8 +152,8 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
         let View { table, domain, client, .. } = self.view;
         let name = Name::new(label, domain).ok()?;
         // Only a network that projects share needs their names kept apart.
-        let client = client.filter(|_| !endpoint.is_of_project);
-        let addresses = client.and_then(|client| client.lookup(&name, table)).unwrap_or_else(|| table.lookup(&name));
+        let in_project = client.filter(|_| !endpoint.is_of_project).and_then(|client| client.lookup(&name, table));
+        let addresses = in_project.unwrap_or_else(|| declared::lookup(&name, *client, self.endpoints, table));
         let may_be_id = label.len() == SHORT_ID_DIGITS && label.bytes().all(|digit| digit.is_ascii_hexdigit());
         if addresses.is_empty() && may_be_id { self.lookup(&unlisted(label, ID)) } else { Some(addresses) }
     }
@@ -226,8 +216,8 @@ mod tests {
     use weft_wire::PeerName;
 
     use super::*;
-    use crate::NameTable;
     use crate::forwarding::Outcome;
+    use crate::{FixedName, FixedNames, NameTable, ProjectService};
 
     #[test]
     fn only_a_client_on_a_project_network_gets_no_container_of_other_networks() {
@@ -258,6 +248,46 @@ mod tests {
         assert_eq!(ask("auth.net0.", None, &[1]), Outcome::Refused);
     }
 
+    #[test]
+    fn a_declared_name_leads_to_the_service_of_the_clients_project() {
+        assert_eq!(ask("app.", Some("shop"), &[1, 2]), service(1));
+        assert_eq!(ask("app.", Some("stage"), &[1, 2]), service(2));
+        assert_eq!(ask("app.weft.local.", Some("stage"), &[1, 2]), service(2));
+        assert_eq!(ask("app.", Some("starting"), &[1]), Outcome::Addresses(Vec::new()));
+    }
+
+    #[test]
+    fn other_clients_get_a_declared_name_only_if_they_reach_one_service_of_it() {
+        assert_eq!(ask("app.", Some("blog"), &[1]), service(1));
+        assert_eq!(ask("app.", None, &[0, 2]), service(2));
+        assert_eq!(ask("app.", None, &[1, 2]), Outcome::Addresses(Vec::new()));
+        assert_eq!(ask("app.", None, &[3]), Outcome::Refused);
+        assert_eq!(ask("app.stage.weft.local.", None, &[1, 2]), service(2));
+    }
+
+    fn service(network: u8) -> Outcome {
+        Outcome::Addresses(vec![([10, network, 0, SERVICE].into(), 1)])
+    }
+
+    /// Returns the services `app` of `shop` on network 1, of `stage` on network 2, and of a project that is starting.
+    fn services() -> FixedNames {
+        let name = Name::new("app", &"weft.local".parse().unwrap()).unwrap();
+        let mut fixed = FixedNames::default();
+        for (project, networks) in [("shop", &[1][..]), ("stage", &[2]), ("starting", &[])] {
+            let addresses = networks.iter().map(|n| [10, *n, 0, SERVICE].into()).collect();
+            let service = ProjectService {
+                project: project.to_owned(),
+                subnets: networks.iter().map(|n| format!("10.{n}.0.0/16").parse().unwrap()).collect(),
+                meaning: FixedName { addresses, namesakes: Vec::new() },
+            };
+            fixed.declare(name.clone(), service, |_| false);
+        }
+        fixed
+    }
+
+    /// The last byte of a service's address.
+    const SERVICE: u8 = 9;
+
     fn found(network: u8) -> Outcome {
         Outcome::Addresses(vec![([10, network, 0, 1].into(), 1)])
     }
@@ -275,6 +305,7 @@ mod tests {
                 table.add_own(name.clone(), "c", [10, network, 0, 1].into()).unwrap();
             }
         }
+        table.set_fixed_names(services().into());
         let client = project.map(|project| Client::Member { project: project.to_owned(), names: Default::default() });
         let view = View { table: &table, domain: &domain, ttl: 1, client: client.as_ref() };
         let endpoints = networks.iter().map(|n| Endpoint {
@@ -293,6 +324,6 @@ mod tests {
 
     fn network_of(addr: IpAddr) -> Option<Network> {
         let IpAddr::V4(addr) = addr else { return None };
-        Some(Network::from_bytes([0, 0, addr.octets()[1]]))
+        (addr.octets()[3] != SERVICE).then(|| Network::from_bytes([0, 0, addr.octets()[1]]))
     }
 }

@@ -11,6 +11,7 @@
 
 mod answer;
 mod client;
+mod declared;
 pub mod docker;
 mod fixed;
 pub mod forwarding;
@@ -23,7 +24,7 @@ mod table;
 
 pub use answer::{QueryAction, Verdict, View, answer, servfail_reply, truncate_for_udp};
 pub use client::{Client, Clients, Outside};
-pub use fixed::{FixedName, FixedNames};
+pub use fixed::{FixedName, FixedNames, ProjectService};
 pub use name::{Domain, Name, NameError, ParseDomainError, SyntaxError};
 pub use query::Transport;
 pub use table::{AddError, Filter, NameTable, Record, SetError};

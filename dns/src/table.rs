@@ -267,13 +267,22 @@ impl NameTable {
 
     /// Returns all addresses of a name, each once, in ascending order. The list is empty for an unknown name.
     pub fn lookup(&self, name: &Name) -> Vec<IpAddr> {
-        let mut addresses: Vec<IpAddr> = match self.fixed.lookup(name) {
-            None => self.records_of(name).map(|record| record.addr).collect(),
-            Some(fixed) => [fixed.addresses.as_slice(), &fixed.namesakes].concat(),
-        };
-        addresses.sort_unstable();
-        addresses.dedup();
-        addresses
+        self.fixed.addresses_of(name).map_or_else(|| self.containers_called(name), in_order)
+    }
+
+    /// Returns the addresses of a name like [`Self::lookup`], but as if it were no fixed name.
+    pub(crate) fn containers_called(&self, name: &Name) -> Vec<IpAddr> {
+        in_order(self.records_of(name).map(|record| record.addr).collect())
+    }
+
+    /// Returns the names of services and of things outside.
+    pub(crate) fn fixed_names(&self) -> &FixedNames {
+        &self.fixed
+    }
+
+    /// Returns whether the meaning of a name depends on the client's project, because a project declares such a service.
+    pub(crate) fn is_declared(&self, name: &Name) -> bool {
+        !self.fixed.declared(name).is_empty()
     }
 
     /// Returns all names of an address, each once: its fixed name, then the primary names, then the others in order.
@@ -294,6 +303,7 @@ impl NameTable {
     /// Returns whether a name is a fixed name, or has records, or has names under it.
     pub(crate) fn exists(&self, name: &Name) -> bool {
         self.fixed.lookup(name).is_some()
+            || self.is_declared(name)
             || self.names.find(name).is_some_and(|entry| entry.under > 0)
             || self.records_of(name).next().is_some()
     }
@@ -424,6 +434,13 @@ fn remove_sorted(records: &mut Records, record: &Record) {
     if let Ok(at) = search(records, record) {
         records.remove(at);
     }
+}
+
+/// Sorts addresses, and keeps each once.
+fn in_order(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+    addresses.sort_unstable();
+    addresses.dedup();
+    addresses
 }
 
 /// Hashes a record's name, address and origin with FNV-1a, which all peers compute alike.

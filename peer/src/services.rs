@@ -13,13 +13,13 @@ use weft_api::{Cidr, ContainerId};
 use weft_gossip::{Entry, Kind, Topic};
 use weft_rules::gateway::Gateway;
 use weft_rules::manifest::OutsideName;
-use weft_rules::policy::Container;
+use weft_rules::policy::{Container, Labels};
 use weft_rules::service::{Publishing, Service};
 use weft_rules::{ByHost, ServiceRules};
 use weft_wire::{Network, PeerName};
 
 use crate::containers::Containers;
-use crate::containers::declared::Allocator;
+use crate::containers::declared::{AddedNames, Allocator};
 use crate::counted::Counted;
 use crate::gateways::{Gateways, floating};
 use crate::kernel::Kernel;
@@ -122,8 +122,6 @@ impl Services {
     ) {
         let now = allocator.now;
         let us = allocator.mesh.name();
-        let is_added =
-            |name: &str| objects.get::<Service>(name).is_some() || objects.get::<OutsideName>(name).is_some();
         // Only the records of declared services need these.
         let object_addresses: LazyCell<BTreeMap<IpAddr, ContainerId>, _> =
             LazyCell::new(|| objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect());
@@ -131,8 +129,8 @@ impl Services {
             allocator.is_container_address(addr)
                 || object_addresses.get(&addr).is_some_and(|id| holder(Kind::Service, name).is_ok_and(|own| own != *id))
         });
-        let running = containers.find_running_services(us, is_added, &mut allocator);
-        containers.update_declared(running, is_added, allocator.knows_others, allocator.mesh, now);
+        let running = containers.find_running_services(us, objects, &mut allocator);
+        containers.update_declared(running, objects, allocator.knows_others, allocator.mesh, now);
 
         let published = objects.all::<Service>().filter(|service| {
             service.publication().is_some_and(|publication| allocator.mesh.rank(&publication.hosts, us).is_some())
@@ -280,6 +278,16 @@ impl Services {
             rules.services.clear();
         }
         ServiceRules { host: Some(publishing), ..rules }
+    }
+}
+
+impl AddedNames for Objects {
+    fn contains(&self, name: &str) -> bool {
+        self.get::<Service>(name).is_some() || self.get::<OutsideName>(name).is_some()
+    }
+
+    fn replaces(&self, name: &str, labels: &Labels, addresses: &[IpAddr]) -> bool {
+        self.get::<Service>(name).is_none_or(|service| service.backends(labels, addresses).next().is_some())
     }
 }
 

@@ -237,6 +237,7 @@ pub struct Sync {
     /// The records whose removal the engine has just announced. They get no grace period.
     pub just_ended: Vec<ContainerId>,
     /// The services that the labels of Docker's containers declare, whether those run or not.
+    /// A name is followed by a dot and the container's project, if that is in one.
     pub declared: Vec<String>,
     /// The ports that Docker publishes, for all its running containers that have any.
     pub ports: Vec<DockerPorts>,

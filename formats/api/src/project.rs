@@ -34,6 +34,11 @@ pub fn project_of_network(labels: &BTreeMap<String, String>) -> Option<String> {
     as_dns_label(labels.get(PROJECT_LABEL).or(labels.get(STACK_LABEL))?)
 }
 
+/// Returns `NAME.PROJECT` for a service that a container with these labels declares, or `NAME` if it is in no project.
+pub fn in_project(name: &str, labels: &BTreeMap<String, String>) -> String {
+    project_of(labels).map_or_else(|| name.to_owned(), |project| format!("{name}.{project}"))
+}
+
 fn as_dns_label(project: &str) -> Option<String> {
     if project.is_empty() {
         return None;

@@ -35,6 +35,8 @@ pub const BALANCE_LABEL: &str = "weft.service.balance";
 pub const PAUSED_LABEL: &str = "weft.paused";
 /// The label that chooses which of a container's subnets its declared service gets an address in.
 pub const SUBNET_LABEL: &str = "weft.service.subnet";
+/// The label, known to routers only, with the project of a container that declares a service; empty if it is in none.
+pub const PROJECT_LABEL: &str = "weft.service.project";
 
 /// A service, as applied and as stored on all hosts.
 ///

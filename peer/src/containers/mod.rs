@@ -26,7 +26,7 @@ use std::time::Instant;
 use weft_api::ContainerId;
 use weft_api::endpoint::Owner;
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
-use weft_api::project::project_of;
+use weft_api::project::{in_project, project_of};
 use weft_api::service::{HEALTH_LABEL, NAME_LABEL, NOT_AT_HOME};
 use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
@@ -36,7 +36,7 @@ use weft_rules::policy::{Container, Labels};
 use weft_wire::PeerName;
 
 use self::compose_services::ComposeServices;
-use self::declared::{ADDRESSES_LABEL, Allocator, DeclaredServices, RunningServices};
+use self::declared::{AddedNames, Allocator, DeclaredServices, RunningServices};
 use self::index::Index;
 pub(crate) use self::other_paths::PATH_LABELS;
 use self::project_networks::ProjectNetworks;
@@ -147,7 +147,7 @@ impl Containers {
         state.declared_services.clone_from(self.declared.local());
         state.service_records.clone_from(records);
         state.docker_services =
-            self.endpoints.docker_services.iter().filter(|name| records.contains_key(*name)).cloned().collect();
+            self.endpoints.docker_services.iter().filter(|name| self.declared.is_recorded(name)).cloned().collect();
     }
 
     /// Returns the labels of a local container; `None` while they are not known.
@@ -256,13 +256,13 @@ impl Containers {
     pub(crate) fn find_running_services(
         &mut self,
         us: PeerName,
-        is_added: impl Fn(&str) -> bool,
+        added: &impl AddedNames,
         allocator: &mut impl Allocator,
     ) -> RunningServices {
         let mut declared = std::mem::take(&mut self.declared);
         let before = declared.local().clone();
         let all = self.local().map(|container| (us, container)).chain(self.remote_declarers());
-        let running = declared.find_running(us, all, is_added, allocator);
+        let running = declared.find_running(us, all, added, allocator);
         self.declared = declared;
         self.declarations += u64::from(before != *self.declared.local());
         running
@@ -272,15 +272,19 @@ impl Containers {
     pub(crate) fn update_declared(
         &mut self,
         running: RunningServices,
-        is_added: impl Fn(&str) -> bool,
+        added: &impl AddedNames,
         knows_others: bool,
         mesh: &mut Mesh,
         now: Now,
     ) {
-        let unplugged = self.endpoints.iter().filter(|record| record.interfaces.is_empty());
-        let mut stopped: BTreeSet<&str> = unplugged.filter_map(|record| record.labels.get(NAME_LABEL)).collect();
-        stopped.extend(self.endpoints.docker_services.iter().map(String::as_str));
-        self.declarations += u64::from(self.declared.update(running, &stopped, is_added, knows_others, mesh, now));
+        let unplugged = self
+            .endpoints
+            .iter()
+            .filter(|record| record.interfaces.is_empty() && record.labels.get(NAME_LABEL).is_some());
+        let labels = unplugged.filter_map(|record| record.labels.selectable());
+        let mut stopped: BTreeSet<_> = labels.filter_map(|own| Some(in_project(own.get(NAME_LABEL)?, &own))).collect();
+        stopped.extend(self.endpoints.docker_services.iter().cloned());
+        self.declarations += u64::from(self.declared.update(running, &stopped, added, knows_others, mesh, now));
     }
 
     /// Publishes or withdraws the local containers with these `ids`, or every one if `all` is true because the
@@ -314,8 +318,7 @@ impl Containers {
         let labels = match &interfaces.first()?.labels {
             Some(own) => {
                 let mut labels = filter.apply(own);
-                labels.remove(ADDRESSES_LABEL);
-                labels.extend(self.declared.published(own));
+                self.declared.publish(own, &mut labels);
                 labels
             }
             // Other hosts need the namespace of a container outside this host's scope to hide its names, and to say why.
@@ -333,6 +336,7 @@ impl Containers {
             if self.refused_declarers.contains(interface.container.as_str()) {
                 labels.remove(NAME_LABEL);
             }
+            declared::add_project(labels);
             if self.endpoints.get(interface.container.as_str()).is_some_and(|record| record.is_closed) {
                 labels.insert(HEALTH_LABEL.to_owned(), NOT_AT_HOME.to_owned());
             }

@@ -428,12 +428,15 @@ impl Peer {
             return;
         }
         if let Some(dns) = &self.config.dns {
-            let names = service::names(&self.derived.selectors.services, &dns.domain, |service: &str, name: &Name| {
-                self.containers.namesakes(service, name, &self.mesh)
-            });
-            self.derived
-                .service_names
-                .update(Arc::new(names.into_iter().chain(outside_name::names(&self.objects, &dns.domain)).collect()));
+            let names = service::names(
+                &self.derived.selectors.services,
+                &self.containers.declared.awaited,
+                outside_name::names(&self.objects, &dns.domain),
+                self.mesh.names(),
+                &dns.domain,
+                |service: &str, name: &Name| self.containers.namesakes(service, name, &self.mesh),
+            );
+            self.derived.service_names.update(Arc::new(names));
         }
     }
 

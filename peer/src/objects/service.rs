@@ -1,12 +1,14 @@
 //! Services as shared objects, and their names.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_dns::{Domain, FixedName, Name};
+use weft_dns::{Domain, FixedName, FixedNames, Name, NameTable, ProjectService};
 use weft_gossip::Kind;
 use weft_rules::service::Service;
+use weft_wire::Subnet;
 
 use super::Object;
 use crate::Failure;
@@ -85,19 +87,46 @@ pub(crate) fn shared_port(service: &Service, other: &Service) -> Option<String> 
     Some(format!("{}/{}", port.port, port.protocol))
 }
 
-/// Returns the DNS names and addresses of all services, each with the addresses of containers that keep the same name.
+/// Returns the DNS names of all services and of things `outside`. `awaited` has the name and the project of the services
+/// that are about to be declared, and `namesakes` gives the addresses of containers that keep a service's name.
 pub(crate) fn names(
     all: &[Arc<Service>],
+    awaited: &BTreeSet<(String, String)>,
+    outside: impl Iterator<Item = (Name, FixedName)>,
+    table: &NameTable,
     domain: &Domain,
     namesakes: impl Fn(&str, &Name) -> Vec<IpAddr>,
-) -> Vec<(Name, FixedName)> {
-    all.iter()
-        .filter_map(|service| {
-            let spec = service.spec();
-            let name = Name::new(&spec.name, domain).ok()?;
-            let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
-            let namesakes = namesakes(&spec.name, &name);
-            Some((name, FixedName { addresses, namesakes }))
-        })
-        .collect()
+) -> FixedNames {
+    let in_projects = all.iter().filter(|service| service.project().is_some_and(|project| !project.is_empty()));
+    let mut of_projects: BTreeSet<&str> = in_projects.map(|service| service.bare_name()).collect();
+    of_projects.extend(awaited.iter().map(|(name, _)| name.as_str()));
+
+    let mut common = Vec::new();
+    let mut declared = Vec::new();
+    for service in all {
+        let spec = service.spec();
+        let Ok(name) = Name::new(service.bare_name(), domain) else {
+            continue;
+        };
+        let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
+        let meaning = FixedName { addresses, namesakes: namesakes(&spec.name, &name) };
+        if let Some(project) = service.project().filter(|_| of_projects.contains(service.bare_name())) {
+            let subnets = spec.addresses.iter().filter_map(|cidr| Subnet::around(cidr.addr(), cidr.prefix())).collect();
+            declared.push((name, ProjectService { project: project.to_owned(), subnets, meaning }));
+        } else {
+            common.push((name, meaning));
+        }
+    }
+    // A project whose service is yet to start must not get that of another meanwhile.
+    for (name, project) in awaited.iter().filter(|(name, _)| all.iter().any(|service| service.bare_name() == name)) {
+        let meaning = FixedName { addresses: Vec::new(), namesakes: Vec::new() };
+        let service = ProjectService { project: project.clone(), subnets: Vec::new(), meaning };
+        declared.extend(Name::new(name, domain).ok().map(|name| (name, service)));
+    }
+
+    let mut names: FixedNames = common.into_iter().chain(outside).collect();
+    for (name, service) in declared {
+        names.declare(name, service, |qualified| table.records_of(qualified).next().is_some());
+    }
+    names
 }

@@ -23,4 +23,7 @@ pub struct ServiceRecord {
     pub last_host: String,
     /// The hosts that have containers of the service, running or stopped, or had some when they went down.
     pub hosts: BTreeSet<PeerName>,
+    /// The project to which the service belongs, which is empty for containers in none. Release 0.5.0 records none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
 }

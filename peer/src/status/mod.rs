@@ -174,6 +174,12 @@ impl<'a> Status<'a> {
     pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
         let name = self.config.parse_name(text)?;
         let addresses = self.resolvable_names().lookup(&name);
+        let declared = self.derived.service_names.declared(&name);
+        if addresses.is_empty() && declared.len() > 1 {
+            let projects = Vec::from_iter(declared.iter().map(|service| service.project.as_str())).join(", ");
+            return Err(Failure::missing(format!("several projects declare the service {name}: {projects}"))
+                .hint("put the project between the name and the domain"));
+        }
         if addresses.is_empty() {
             return Err(Failure::missing(format!("no container is called {name}")));
         }

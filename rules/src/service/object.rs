@@ -13,6 +13,9 @@ use weft_api::service as api;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
     spec: api::Service,
+    /// The project whose containers declare the service, which is empty for containers in none. It is `None` if the
+    /// service was added, or only hosts of release 0.5.0 declare it.
+    project: Option<String>,
 }
 
 /// The reason why a service's definition is invalid.
@@ -61,7 +64,25 @@ impl Service {
         for subnet in &mut spec.options.publish_from {
             *subnet = subnet.subnet();
         }
-        Ok(Self { spec })
+        Ok(Self { spec, project: None })
+    }
+
+    /// Limits a declared service to the containers of one project, and gives it the name under which it is listed.
+    #[must_use]
+    pub fn of_project(mut self, project: &str, listed_name: &str) -> Self {
+        self.project = Some(project.to_owned());
+        listed_name.clone_into(&mut self.spec.name);
+        self
+    }
+
+    /// Returns the project to which a declared service belongs, which is empty for that of containers in none.
+    pub fn project(&self) -> Option<&str> {
+        self.project.as_deref()
+    }
+
+    /// Returns the service's name without the project by which it may be listed.
+    pub fn bare_name(&self) -> &str {
+        self.spec.name.split_once('.').map_or(&self.spec.name, |(name, _)| name)
     }
 
     /// Returns the service's options for balancing and publishing.
@@ -102,7 +123,19 @@ impl Service {
 
     /// Returns whether the service selects a container with these labels.
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
+        self.spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value)) && self.is_open_to(labels)
+    }
+
+    /// Returns whether a container with these labels is in the service's project, if the service has one.
+    fn is_open_to(&self, labels: &BTreeMap<String, String>) -> bool {
+        let Some(own) = &self.project else {
+            return true;
+        };
+        match labels.get(api::PROJECT_LABEL) {
+            Some(project) => project == own,
+            // A host of release 0.5.0 tells no project, and knows only the service that is listed by its bare name.
+            None => self.bare_name() == self.spec.name,
+        }
     }
 
     /// Returns the service's full specification.

@@ -24,7 +24,7 @@ use serde_json::json;
 use thiserror::Error;
 use weft_api::compose::Purpose;
 use weft_api::docker_ports::PortRange;
-use weft_api::project::{Claim, project_of, project_of_network};
+use weft_api::project::{Claim, in_project, project_of, project_of_network};
 use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL, Protocol};
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
@@ -782,7 +782,11 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         replica,
         description,
         uses_discovery: summary.mounts.iter().any(|mount| mount.source.ends_with(weft_api::discovery::SOCKET)),
-        declared_service: summary.labels.get(NAME_LABEL).filter(|_| !Purpose::of(&summary.labels).is_task()).cloned(),
+        declared_service: summary
+            .labels
+            .get(NAME_LABEL)
+            .filter(|_| !Purpose::of(&summary.labels).is_task())
+            .map(|name| in_project(name, &summary.labels)),
         endpoints,
         has_resolver,
         ports: summary.ports.iter().filter_map(published_port).collect(),

@@ -3,7 +3,10 @@
 //! Such a service is not an object: every peer derives it from the containers that are published. Only its addresses need
 //! agreement. A peer that declares it publishes them with its containers, having adopted those of another peer or of its
 //! record, or else allocated some. Where peers differ, all adopt the lowest. `records` keeps it while no container runs.
+//!
+//! A service belongs to the project of its containers. Wherever services are kept by name, that is the one of `listing`.
 
+mod listing;
 mod records;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +14,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_api::service::{self as api, BALANCE_LABEL, NAME_LABEL, PORTS_LABEL, SUBNET_LABEL};
+use weft_api::project::project_of;
+use weft_api::service::{self as api, BALANCE_LABEL, NAME_LABEL, PORTS_LABEL, PROJECT_LABEL, SUBNET_LABEL};
 use weft_rules::policy::{Container, Labels};
 use weft_rules::service::{Service, check};
 use weft_wire::PeerName;
@@ -23,7 +27,10 @@ use crate::state::{Sections, ServiceRecord};
 use crate::warning::Warning;
 
 /// The label, known to routers only, with the addresses of the service that a container declares.
-pub(super) const ADDRESSES_LABEL: &str = "weft.service.addresses";
+const ADDRESSES_LABEL: &str = "weft.service.addresses";
+/// The label that replaces [`ADDRESSES_LABEL`] for a service that is listed with its project. Hosts of release 0.5.0 would
+/// adopt its addresses for the service of another project.
+const QUALIFIED_ADDRESSES_LABEL: &str = "weft.service.project.addresses";
 /// The labels that define a service, beside its name.
 const DEFINING_LABELS: [&str; 2] = [PORTS_LABEL, BALANCE_LABEL];
 /// The most declared services that get a warning, so that the status stays short.
@@ -41,6 +48,11 @@ pub(crate) struct DeclaredServices {
     pub(crate) records: Records,
     /// The addresses of the services that local containers declare, which this peer publishes with those containers.
     local: BTreeMap<String, Vec<Cidr>>,
+    /// The listed names of the services that running local containers declare, by name and project. A service whose place
+    /// an added one has taken has `None`.
+    listed: BTreeMap<(String, String), Option<String>>,
+    /// The name and the project of each service that local containers declare, and that has never run.
+    pub(crate) awaited: BTreeSet<(String, String)>,
 }
 
 /// The declared services with running containers, by name. Each has its up-to-date record, except for the time.
@@ -70,6 +82,24 @@ struct Declarer<'a> {
 struct Declarers<'a> {
     local: Vec<Declarer<'a>>,
     remote: Vec<Declarer<'a>>,
+}
+
+/// One service with its running containers.
+struct Declaration<'a> {
+    /// The name in the containers' labels.
+    name: &'a str,
+    listed_name: String,
+    /// The project; `None` if only hosts of release 0.5.0 have declared the service.
+    project: Option<String>,
+    declarers: Declarers<'a>,
+}
+
+/// The names that operators have given to services, and to things outside.
+pub(crate) trait AddedNames {
+    /// Returns whether an added service or something outside has this name.
+    fn contains(&self, name: &str) -> bool;
+    /// Returns whether the object of this name takes the place of the service that a container of a project declares.
+    fn replaces(&self, name: &str, labels: &Labels, addresses: &[IpAddr]) -> bool;
 }
 
 impl DeclaredServices {
@@ -102,43 +132,99 @@ impl DeclaredServices {
             .merge(mesh, |name, addr| is_taken(name, addr) || running.get(&addr).is_some_and(|other| other != name));
     }
 
-    /// Derives the services that these containers declare. Skips those for which `is_added` is true, because an
-    /// operator has given that name to a service or to something outside.
+    /// Returns whether there may be a record of the service that Docker's plugin has reported by this text.
+    pub(super) fn is_recorded(&self, reported: &str) -> bool {
+        let (name, project) = listing::split(reported);
+        self.records.all().contains_key(&listing::recorded(name, project, &self.records))
+            || self.records.all().contains_key(reported)
+    }
+
+    /// Sorts the containers that declare a service by its name and their project.
+    fn declarations<'a>(
+        &mut self,
+        us: PeerName,
+        containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
+        added: &impl AddedNames,
+    ) -> Vec<Declaration<'a>> {
+        let mut by_name = BTreeMap::<&str, BTreeMap<&str, Declarers<'_>>>::new();
+        // The containers on hosts of release 0.5.0, which tell no project.
+        let mut untold = BTreeMap::<&str, Vec<Declarer<'_>>>::new();
+        for (host, container) in containers {
+            let Some((labels, name)) = container.labels.as_ref().and_then(|own| Some((own, own.get(NAME_LABEL)?)))
+            else {
+                continue;
+            };
+            let declarer = Declarer { host, labels, addresses: &container.addresses };
+            let projects = by_name.entry(name).or_default();
+            match labels.get(PROJECT_LABEL) {
+                Some(project) if host == us => projects.entry(project).or_default().local.push(declarer),
+                Some(project) => projects.entry(project).or_default().remote.push(declarer),
+                None => untold.entry(name).or_default().push(declarer),
+            }
+        }
+
+        self.listed.clear();
+        let mut declarations = Vec::new();
+        for (name, projects) in by_name {
+            let is_added = added.contains(name);
+            let first = if is_added { None } else { listing::first_project(name, &projects, &self.records) };
+            let mut of_first = Declarers::default();
+            for (project, declarers) in projects {
+                let is_first = first.as_deref() == Some(project);
+                let listed_name = if is_first { name.to_owned() } else { listing::qualified(name, project) };
+                let is_replaced = is_added
+                    && (project.is_empty()
+                        || declarers.local.iter().any(|own| added.replaces(name, own.labels, own.addresses)));
+                if !declarers.local.is_empty() {
+                    let key = (name.to_owned(), project.to_owned());
+                    self.listed.insert(key, (!is_replaced).then(|| listed_name.clone()));
+                }
+                if is_first {
+                    of_first = declarers;
+                } else if !is_replaced {
+                    declarations.push(Declaration { name, listed_name, project: Some(project.to_owned()), declarers });
+                }
+            }
+            of_first.remote.extend(untold.remove(name).unwrap_or_default());
+            if !is_added {
+                declarations.push(Declaration {
+                    name,
+                    listed_name: name.to_owned(),
+                    project: first,
+                    declarers: of_first,
+                });
+            }
+        }
+        declarations
+    }
+
+    /// Derives the services that these containers declare, except those whose place an operator's object has taken.
     pub(super) fn find_running<'a>(
         &mut self,
         us: PeerName,
         containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
-        is_added: impl Fn(&str) -> bool,
+        added: &impl AddedNames,
         allocator: &mut impl Allocator,
     ) -> RunningServices {
-        let mut by_name = BTreeMap::<&String, Declarers<'_>>::new();
-        for (host, container) in containers {
-            let Some(labels) = &container.labels else {
-                continue;
-            };
-            if let Some(name) = labels.get(NAME_LABEL).filter(|name| !is_added(name)) {
-                let declarer = Declarer { host, labels, addresses: &container.addresses };
-                let declarers = by_name.entry(name).or_default();
-                if host == us {
-                    declarers.local.push(declarer);
-                } else {
-                    declarers.remote.push(declarer);
-                }
-            }
-        }
-        self.local.retain(|name, _| by_name.get(name).is_some_and(|declarers| !declarers.local.is_empty()));
+        let mut declarations = self.declarations(us, containers, added);
+        let continued: BTreeSet<&String> = declarations
+            .iter()
+            .filter(|declaration| !declaration.declarers.local.is_empty() && !self.has_changed_hands(declaration))
+            .map(|declaration| &declaration.listed_name)
+            .collect();
+        self.local.retain(|name, _| continued.contains(name));
 
         // Services that run already come first, so that new ones cannot push them over the limit.
-        let mut by_age = Vec::from_iter(by_name);
-        by_age.sort_by_key(|(name, _)| !self.records.is_running(name));
+        declarations.sort_by_key(|declaration| !self.records.is_running(&declaration.listed_name));
         let mut running = RunningServices::new();
         self.warnings.clear();
-        for (name, declarers) in by_age {
+        for declaration in &declarations {
+            let Declaration { listed_name: name, declarers, .. } = declaration;
             let is_local = !declarers.local.is_empty();
             let mut problem = None;
             if running.len() == MAX_DECLARED_SERVICES {
                 problem = Some(format!("more than {MAX_DECLARED_SERVICES} are declared"));
-            } else if let Some(record) = self.derive(name, &declarers, &running, allocator, &mut problem) {
+            } else if let Some(record) = self.derive(declaration, &running, allocator, &mut problem) {
                 if is_local {
                     self.local.insert(name.clone(), record.addresses.clone());
                 }
@@ -154,14 +240,32 @@ impl DeclaredServices {
         running
     }
 
-    /// Updates the records and the list of services, and publishes the records that other peers need. `stopped` names
-    /// the services of which this host has stopped containers. Returns whether the services or their hosts have
-    /// changed.
+    /// Returns whether the record under a service's listed name is that of another project.
+    fn has_changed_hands(&self, declaration: &Declaration<'_>) -> bool {
+        let record = self.records.get(&declaration.listed_name);
+        record.is_some_and(|record| record.project.is_some() && record.project != declaration.project)
+    }
+
+    /// Returns the listed name of a service that local containers declare; `None` if an added one has taken its place.
+    fn listed_name(&self, name: &str, project: &str, added: &impl AddedNames) -> Option<String> {
+        if let Some(listed) = self.listed.get(&(name.to_owned(), project.to_owned())) {
+            return listed.clone();
+        }
+        let qualified = listing::qualified(name, project);
+        if !added.contains(name) {
+            return Some(listing::recorded(name, project, &self.records));
+        }
+        self.records.get(&qualified).is_some_and(|record| !record.hosts.is_empty()).then_some(qualified)
+    }
+
+    /// Updates the records and the list of services, and publishes the records that other peers need. `present` has the
+    /// services that this host's containers declare even if they are stopped, as `NAME` or `NAME.PROJECT`. Returns
+    /// whether the services or their hosts have changed.
     pub(super) fn update(
         &mut self,
         mut running: RunningServices,
-        stopped: &BTreeSet<&str>,
-        is_added: impl Fn(&str) -> bool,
+        present: &BTreeSet<String>,
+        added: &impl AddedNames,
         knows_others: bool,
         mesh: &mut Mesh,
         now: Now,
@@ -171,20 +275,33 @@ impl DeclaredServices {
             record.last_host = record.hosts.first().map_or("", |host| mesh.nickname(*host)).to_owned();
             hosts.insert(name.clone(), record.hosts.clone());
         }
-        self.records.update(running, stopped, mesh, now);
+        let mut stopped = BTreeSet::new();
+        let mut awaited = BTreeSet::new();
+        for (name, project) in present.iter().map(|text| listing::split(text)) {
+            let Some(listed) = self.listed_name(name, project, added) else {
+                continue;
+            };
+            let is_listed = self.records.get(&listed).is_some_and(|record| !record.hosts.is_empty());
+            if !project.is_empty() && !is_listed && !running.contains_key(&listed) {
+                awaited.insert((name.to_owned(), project.to_owned()));
+            }
+            stopped.insert(listed);
+        }
+        self.records.update(running, &stopped, mesh, now);
         self.records.publish(|name| self.local.contains_key(name), knows_others, mesh, now);
 
         let mut services = Vec::new();
         for (name, record) in self.records.all() {
-            if record.hosts.is_empty() || is_added(name) {
+            if record.hosts.is_empty() || added.contains(name) {
                 continue;
             }
-            if let Ok(service) = service(name, &record.labels, &record.addresses) {
+            if let Ok(service) = service(name, record) {
                 services.push(Arc::new(service));
                 hosts.entry(name.clone()).or_insert_with(|| record.hosts.clone());
             }
         }
-        let has_changed = services != self.services || hosts != self.hosts;
+        let has_changed = services != self.services || hosts != self.hosts || awaited != self.awaited;
+        self.awaited = awaited;
         self.hosts = hosts;
         if services != self.services {
             self.services = services;
@@ -196,12 +313,16 @@ impl DeclaredServices {
     /// `problem` to the text of a warning, which a valid service can have too.
     fn derive(
         &self,
-        name: &str,
-        Declarers { local, remote }: &Declarers<'_>,
+        declaration: &Declaration<'_>,
         others: &RunningServices,
         allocator: &mut impl Allocator,
         problem: &mut Option<String>,
     ) -> Option<ServiceRecord> {
+        let Declaration { name, listed_name, project, declarers: Declarers { local, remote } } = declaration;
+        if let Some(Err(why)) = project.as_deref().map(listing::check_project) {
+            *problem = Some(why);
+            return None;
+        }
         let mut definitions = Vec::new();
         let mut seen = BTreeSet::new();
         for Declarer { labels, .. } in local.iter().chain(remote) {
@@ -231,12 +352,13 @@ impl DeclaredServices {
 
         // All containers of one host publish the same addresses.
         let mut seen = BTreeSet::new();
-        let distinct =
-            remote.iter().filter(|declarer| seen.insert((declarer.host, declarer.labels.get(ADDRESSES_LABEL))));
-        let published = distinct.filter_map(|declarer| self.published_by(declarer, name, others, allocator));
-        let addresses = match published.chain(self.local.get(name).cloned()).min() {
+        let distinct = remote
+            .iter()
+            .filter(|declarer| seen.insert((declarer.host, declarer.labels.get(addresses_label(listed_name)))));
+        let published = distinct.filter_map(|declarer| self.published_by(declarer, listed_name, others, allocator));
+        let addresses = match published.chain(self.local.get(listed_name).cloned()).min() {
             Some(agreed) => agreed,
-            None => match self.own_addresses(name, local, allocator) {
+            None => match self.own_addresses(declaration, allocator) {
                 Ok(allocated) => allocated?,
                 Err(why) => {
                     *problem = Some(why);
@@ -244,27 +366,29 @@ impl DeclaredServices {
                 }
             },
         };
-        service(name, &labels, &addresses).ok()?;
         let mut held = local.iter().flat_map(|declarer| declarer.addresses);
         if !local.is_empty() && !held.any(|addr| addresses.iter().any(|own| own.contains(*addr))) {
             *problem =
                 Some("other containers have declared it in another subnet: give this one another name".to_owned());
         }
         let hosts = local.iter().chain(remote).map(|declarer| declarer.host).collect();
-        Some(ServiceRecord { addresses, labels, hosts, ..ServiceRecord::default() })
+        let record = ServiceRecord { addresses, labels, hosts, project: project.clone(), ..ServiceRecord::default() };
+        service(listed_name, &record).ok()?;
+        Some(record)
     }
 
     /// Returns the addresses for a service that only local containers declare: in each of their subnets that of its
     /// record, or else a new one. Returns `None` until all are allocated.
     fn own_addresses(
         &self,
-        name: &str,
-        local: &[Declarer<'_>],
+        declaration: &Declaration<'_>,
         allocator: &mut impl Allocator,
     ) -> Result<Option<Vec<Cidr>>, String> {
+        let name = &declaration.listed_name;
+        let record = self.records.get(name).filter(|_| !self.has_changed_hands(declaration));
         let mut addresses = Vec::new();
-        for subnet in subnets(local, allocator)? {
-            let kept = self.records.addresses(name).into_iter().flatten().find(|cidr| cidr.subnet() == subnet);
+        for subnet in subnets(&declaration.declarers.local, allocator)? {
+            let kept = record.iter().flat_map(|record| &record.addresses).find(|cidr| cidr.subnet() == subnet);
             addresses.push(kept.copied().or_else(|| allocator.obtain(name, subnet)));
         }
         Ok(addresses.into_iter().collect())
@@ -279,7 +403,7 @@ impl DeclaredServices {
         others: &RunningServices,
         allocator: &impl Allocator,
     ) -> Option<Vec<Cidr>> {
-        let cidrs: Vec<Cidr> = parse_list(declarer.labels.get(ADDRESSES_LABEL)?).ok()?;
+        let cidrs: Vec<Cidr> = parse_list(declarer.labels.get(addresses_label(name))?).ok()?;
         for addr in cidrs.iter().map(|cidr| cidr.addr()) {
             let mut records = self.records.all().iter().chain(others);
             let is_of_other_service = || {
@@ -292,15 +416,36 @@ impl DeclaredServices {
         Some(cidrs)
     }
 
-    /// Returns the labels by which other peers learn of the service that a local container with these labels declares.
-    pub(super) fn published(&self, labels: &Labels) -> Labels {
-        let Some(addresses) = labels.get(NAME_LABEL).and_then(|name| self.local.get(name)) else {
-            return Labels::new();
+    /// Adds the labels by which other peers learn of the service that a local container declares. `own` are all its labels.
+    pub(super) fn publish(&self, own: &Labels, published: &mut Labels) {
+        published.remove(ADDRESSES_LABEL);
+        published.remove(QUALIFIED_ADDRESSES_LABEL);
+        let Some((name, project)) = own.get(NAME_LABEL).zip(own.get(PROJECT_LABEL)) else {
+            return;
+        };
+        if published.contains_key(NAME_LABEL) {
+            published.insert(PROJECT_LABEL.to_owned(), project.clone());
+        }
+        let listed = self.listed.get(&(name.clone(), project.clone())).and_then(Option::as_ref);
+        let Some((listed, addresses)) = listed.and_then(|listed| self.local.get_key_value(listed)) else {
+            return;
         };
         let addresses: Vec<String> = addresses.iter().map(Cidr::to_string).collect();
-        let defining = DEFINING_LABELS.into_iter().filter_map(|key| Some((key.to_owned(), labels.get(key)?.clone())));
-        defining.chain([(ADDRESSES_LABEL.to_owned(), addresses.join(","))]).collect()
+        published.insert(addresses_label(listed).to_owned(), addresses.join(","));
+        published.extend(DEFINING_LABELS.into_iter().filter_map(|key| Some((key.to_owned(), own.get(key)?.clone()))));
     }
+}
+
+/// Gives a local container that declares a service the label with its project.
+pub(super) fn add_project(labels: &mut Labels) {
+    if labels.contains_key(NAME_LABEL) {
+        labels.insert(PROJECT_LABEL.to_owned(), project_of(labels).unwrap_or_default());
+    }
+}
+
+/// Returns the label in which hosts publish the addresses of the service with this listed name.
+fn addresses_label(listed_name: &str) -> &'static str {
+    if listed_name.contains('.') { QUALIFIED_ADDRESSES_LABEL } else { ADDRESSES_LABEL }
 }
 
 /// Parses the service that these labels declare, without addresses.
@@ -315,11 +460,20 @@ fn definition(name: &str, labels: &Labels) -> Result<api::Service, String> {
     Ok(service)
 }
 
-/// Builds the service that these labels declare, at these addresses.
-fn service(name: &str, labels: &Labels, addresses: &[Cidr]) -> Result<Service, String> {
-    let mut definition = definition(name, labels)?;
-    definition.addresses = addresses.to_vec();
-    Service::new(definition).map_err(|error| error.to_string())
+/// Builds the service of a record.
+fn service(listed_name: &str, record: &ServiceRecord) -> Result<Service, String> {
+    let (name, suffix) = listing::split(listed_name);
+    let mut definition = definition(name, &record.labels)?;
+    definition.addresses.clone_from(&record.addresses);
+    let service = Service::new(definition).map_err(|error| error.to_string())?;
+    // A host of release 0.5.0 passes a record on without its project, which a qualified name still tells.
+    let project = match &record.project {
+        _ if name != listed_name => listing::project_in(suffix),
+        Some(project) => project,
+        None => return Ok(service),
+    };
+    listing::check_project(project)?;
+    Ok(service.of_project(project, listed_name))
 }
 
 /// Returns the lowest subnet of each family that the local containers are in.
@@ -366,8 +520,51 @@ mod tests {
         }
     }
 
+    struct NoneAdded;
+
+    impl AddedNames for NoneAdded {
+        fn contains(&self, _: &str) -> bool {
+            false
+        }
+
+        fn replaces(&self, _: &str, _: &Labels, _: &[IpAddr]) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn a_service_of_the_last_release_passes_with_its_address_to_the_project_in_its_subnet() {
+        let addresses = vec!["10.32.0.4/12".parse().unwrap()];
+        let mut state = Sections::default();
+        state.declared_services.insert("web".to_owned(), addresses.clone());
+        let record = ServiceRecord { addresses: addresses.clone(), hosts: [US].into(), ..ServiceRecord::default() };
+        state.service_records.insert("web".to_owned(), record);
+        let of_project = |project: Option<&str>, addr: [u8; 4]| {
+            let mut changed = Container::clone(&container("80", Some("10.32.0.4/12")));
+            let labels = changed.labels.as_mut().unwrap();
+            labels.remove(PROJECT_LABEL);
+            labels.extend(project.map(|project| (PROJECT_LABEL.to_owned(), project.to_owned())));
+            Arc::new(Container { addresses: vec![addr.into()], ..changed })
+        };
+        let blog = of_project(Some("blog"), [172, 16, 0, 1]);
+        let shop = of_project(Some("shop"), [10, 32, 0, 1]);
+        let not_upgraded = of_project(None, [10, 32, 0, 2]);
+
+        let all = [(US, &blog), (US, &shop), (THEM, &not_upgraded)].into_iter();
+        let running = DeclaredServices::new(&state).find_running(US, all, &NoneAdded, &mut Fixed("10.32.0.9/12"));
+        assert_eq!(Vec::from_iter(running.keys()), ["web", "web.blog"]);
+        assert_eq!(running["web"].addresses, addresses);
+        for (name, selected) in [("web", [false, true, true]), ("web.blog", [true, false, false])] {
+            let service = service(name, &running[name]).unwrap();
+            assert_eq!(
+                [&blog, &shop, &not_upgraded].map(|one| service.selects(one.labels.as_ref().unwrap())),
+                selected
+            );
+        }
+    }
+
     fn container(ports: &str, addresses: Option<&str>) -> Arc<Container> {
-        let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, ports)]
+        let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, ports), (PROJECT_LABEL, "")]
             .into_iter()
             .chain(addresses.map(|addresses| (ADDRESSES_LABEL, addresses)));
         Arc::new(Container {
@@ -383,7 +580,7 @@ mod tests {
         let mut address = |local: &[Arc<Container>], remote: &[Arc<Container>], free| {
             let all =
                 local.iter().map(|container| (US, container)).chain(remote.iter().map(|container| (THEM, container)));
-            Some(declared.find_running(US, all, |_| false, &mut Fixed(free)).get("web")?.addresses[0].to_string())
+            Some(declared.find_running(US, all, &NoneAdded, &mut Fixed(free)).get("web")?.addresses[0].to_string())
         };
         let own = [container("80", None)];
         let other = |address| [container("80", Some(address))];
@@ -403,7 +600,7 @@ mod tests {
             let mut declared = DeclaredServices::default();
             let local: Vec<_> = ports.iter().map(|ports| container(ports, None)).collect();
             let all = local.iter().map(|container| (US, container));
-            assert_eq!(declared.find_running(US, all, |_| false, &mut Fixed("10.32.0.9/12")).len(), services);
+            assert_eq!(declared.find_running(US, all, &NoneAdded, &mut Fixed("10.32.0.9/12")).len(), services);
             assert!(declared.warnings[0].to_string().contains(expected_warning), "{:?}", declared.warnings);
         }
     }

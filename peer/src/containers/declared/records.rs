@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use weft_api::Cidr;
 use weft_api::report::Reach;
 use weft_gossip::{Entry, Topic};
 use weft_wire::PeerName;
@@ -69,9 +68,9 @@ impl Records {
         self.remote.changes()
     }
 
-    /// Returns the addresses that a service had when it last ran, if they are still kept for it.
-    pub(super) fn addresses(&self, service: &str) -> Option<&Vec<Cidr>> {
-        self.own.get(service).filter(|record| !record.is_removed).map(|record| &record.addresses)
+    /// Returns the record of a service, unless that has been removed.
+    pub(super) fn get(&self, service: &str) -> Option<&ServiceRecord> {
+        self.own.get(service).filter(|record| !record.is_removed)
     }
 
     /// Returns whether a container of a service runs.
@@ -140,7 +139,7 @@ impl Records {
     pub(super) fn update(
         &mut self,
         running: BTreeMap<String, ServiceRecord>,
-        stopped: &BTreeSet<&str>,
+        stopped: &BTreeSet<String>,
         mesh: &Mesh,
         now: Now,
     ) {
@@ -148,7 +147,7 @@ impl Records {
         let down = if records.is_empty() { BTreeSet::new() } else { mesh.down() };
         for (name, record) in &mut records {
             record.hosts.retain(|host| match mesh.reach(*host) {
-                Reach::Us => stopped.contains(name.as_str()),
+                Reach::Us => stopped.contains(name),
                 Reach::Unreachable => down.contains(host) || mesh.links().knows(*host) || !mesh.knows_who_is_down(),
                 Reach::Direct | Reach::Via(_) => self.reports_stopped(*host, name) || !mesh.links().knows(*host),
             });
@@ -240,7 +239,10 @@ fn merge(own: &mut ServiceRecord, theirs: &ServiceRecord, is_running: bool) {
     if is_running {
         own.time = own.time.max(theirs.time);
     } else if is_newer {
+        // A host of release 0.5.0 passes a record on without its project.
+        let project = own.project.take().filter(|_| own.addresses == theirs.addresses);
         own.clone_from(theirs);
+        own.project = own.project.take().or(project);
     }
     hosts.extend(&theirs.hosts);
     own.hosts = if own.is_removed { BTreeSet::new() } else { hosts };

@@ -4,6 +4,7 @@
 
 mod passwords;
 mod plans;
+mod projects;
 mod roster;
 
 use std::net::IpAddr;
