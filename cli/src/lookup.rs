@@ -94,7 +94,7 @@ impl Names {
             let stopped = format!("{text} of the project {project} is not running on weft's network: start it");
             return self.resolve_dns_name(&format!("{name}.{project}")).map(Some).ok_or(NotFoundError(stopped));
         }
-        if let Some(service) = self.services.iter().find(|status| status.service.name == name) {
+        if let Some(service) = self.service_called(client, &name) {
             return Ok(Some(Resolved::Service(service)));
         }
         if let Some(found) = self.resolve_dns_name(&name) {
@@ -145,8 +145,25 @@ impl Names {
         if addresses.is_empty() { None } else { Some(Resolved::Addresses(addresses)) }
     }
 
+    /// Returns the service that a name means for a client, to which several projects may offer one.
+    fn service_called(&self, client: &[IpAddr], name: &str) -> Option<&ServiceStatus> {
+        let listed_as = |name: &str| self.services.iter().find(|status| status.service.name == name);
+        let own = self.project_claims(client).and_then(|(project, _)| listed_as(&format!("{name}.{project}")));
+        let mut namesakes = self.services.iter().filter(|status| status.service.name.split('.').next() == Some(name));
+        let near = namesakes
+            .find(|status| status.service.addresses.iter().any(|cidr| client.iter().any(|addr| cidr.contains(*addr))));
+        own.or(near).or_else(|| listed_as(name))
+    }
+
     /// Returns the claim that the client's Compose project has on a name, if any.
     fn project_claim(&self, client: &[IpAddr], name: &str) -> Option<Claim> {
+        let (project, claims) = self.project_claims(client)?;
+        let claim = Claim { project, name: name.to_owned() };
+        claims.contains(&claim).then_some(claim)
+    }
+
+    /// Returns the client's Compose project, if it has one, with the claims of all projects.
+    fn project_claims(&self, client: &[IpAddr]) -> Option<(String, BTreeSet<Claim>)> {
         let entries = &self.report.dns.as_ref()?.entries;
         let domain = self.domain();
         let claims: BTreeSet<Claim> = entries.iter().filter_map(|entry| Claim::parse(&entry.name, domain)).collect();
@@ -156,8 +173,7 @@ impl Names {
             .map(|entry| entry.name.trim_end_matches('.'))
             .collect();
         let client_claim = claims.iter().find(|claim| client_names.contains(&claim.qualified(domain).as_str()))?;
-        let claim = Claim { project: client_claim.project.clone(), name: name.to_owned() };
-        claims.contains(&claim).then_some(claim)
+        Some((client_claim.project.clone(), claims))
     }
 
     /// Returns the service with this virtual address.
@@ -321,6 +337,19 @@ mod tests {
         }
         assert!(matches!(known("HOST2"), Some(Resolved::Host(id, _)) if id == peer(2)));
         assert_eq!(known("nothing"), None);
+    }
+
+    #[test]
+    fn of_the_services_of_several_projects_a_client_means_the_one_in_its_subnet() {
+        let mut names = names();
+        let mut second = names.services[0].clone();
+        second.service.name = "shop.stage".to_owned();
+        second.service.addresses = vec!["172.16.4.9/22".parse().unwrap()];
+        names.services.push(second);
+        for (client, index) in [([10, 32, 0, 7], 0), ([172, 16, 4, 7], 1)] {
+            let found = names.resolve(&[client.into()], "shop").unwrap();
+            assert_eq!(found, Some(Resolved::Service(&names.services[index])));
+        }
     }
 
     #[test]
