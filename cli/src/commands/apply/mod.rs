@@ -29,7 +29,7 @@ pub struct ApplyArgs {
     /// A file, a directory with *.yaml, *.yml and *.json, or - for standard input; repeatable
     #[arg(short = 'f', long = "filename", value_name = "FILE|DIR", required = true, num_args = 1..)]
     paths: Vec<PathBuf>,
-    /// Remove what the files lack
+    /// Remove what the files lack, except the scopes of hosts
     #[arg(long)]
     prune: bool,
     /// Print the difference, and change nothing
