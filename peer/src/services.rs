@@ -5,12 +5,13 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::{Cidr, ContainerId};
 use weft_gossip::{Entry, Kind, Topic};
+use weft_rules::HostPort;
 use weft_rules::gateway::Gateway;
 use weft_rules::manifest::OutsideName;
 use weft_rules::policy::{Container, Labels};
@@ -101,11 +102,6 @@ impl Services {
     /// Returns the services that this host publishes.
     pub(crate) fn published(&self) -> &[Arc<Service>] {
         &self.published
-    }
-
-    /// Returns the services that this host publishes without a floating address.
-    pub(crate) fn published_at_own_addresses(&self) -> Vec<Arc<Service>> {
-        self.published.iter().filter(|service| floating(service).is_none()).cloned().collect()
     }
 
     /// Counts the changes of published services and ingress addresses, and the expiries of unreachable hosts.
@@ -259,12 +255,14 @@ impl Services {
         config: &Config,
         gateways: &Gateways,
         docker_subnets: &[Cidr],
+        host_ports: &[HostPort],
         is_exposed: bool,
     ) -> ServiceRules {
         let publishing = Publishing {
             services: self.published.to_vec(),
             ingress: self.ingress.iter().copied().filter(|cidr| gateways.is_active(&Gateway::ingress(*cidr))).collect(),
             docker_subnets: docker_subnets.to_vec(),
+            host_ports: host_ports.iter().map(|port| (port.protocol, as_socket(port))).collect(),
             ..Publishing::default()
         };
         let mut rules = if is_exposed || !publishing.services.is_empty() {
@@ -279,6 +277,12 @@ impl Services {
         }
         ServiceRules { host: Some(publishing), ..rules }
     }
+}
+
+/// Returns the address on which a program would listen to have the clients of a container's port on the host.
+fn as_socket(port: &HostPort) -> SocketAddr {
+    let any = if port.target.addr().is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    SocketAddr::new(port.addr.unwrap_or(any), port.port)
 }
 
 impl AddedNames for Objects {

@@ -82,8 +82,8 @@ pub struct Desired {
     pub containers: Versioned<Containers>,
     /// weft's address ranges, which no route of the host should overlap.
     pub ranges: Versioned<Vec<weft_api::Cidr>>,
-    /// The services that are published at the host's own addresses, on whose ports none of its programs should listen.
-    pub listeners: Versioned<Vec<Arc<service::Service>>>,
+    /// The services that the host publishes, on whose ports none of its programs should listen.
+    pub listeners: Versioned<service::Publishing>,
     /// The containers that get no clients, because their host is not the home of their service.
     pub fence: Versioned<Fence>,
     /// The inputs of the nftables table that enforces policies at the ports that Docker publishes.

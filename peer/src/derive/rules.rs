@@ -101,6 +101,7 @@ impl Sources<'_> {
             self.config,
             self.gateways,
             &self.derived.docker_subnets,
+            self.derived.host_ports.as_deref().unwrap_or_default(),
             self.exposure.is_exposed(),
         );
         let had_gateways = self.objects.ever_had(Kind::Gateway) || self.objects.ever_had(Kind::Service);
@@ -122,8 +123,8 @@ impl Sources<'_> {
             desired.flows.set(self.host_flows(host_services.clone()));
         }
         if had_services {
+            desired.listeners.set(host_services.host.clone().unwrap_or_default());
             desired.services.set(host_services);
-            desired.listeners.set(self.services.published_at_own_addresses());
         }
         if had_gateways {
             desired.gateway_rules.set(self.gateway_rules(local_backends));

@@ -40,6 +40,8 @@ pub struct Publishing {
     pub ingress: Vec<Cidr>,
     /// The subnets of Docker's bridges on this host.
     pub docker_subnets: Vec<Cidr>,
+    /// The host's ports that lead to containers. They count as programs, although no socket holds them.
+    pub host_ports: Sockets,
     /// The sockets of the host's programs that keep their clients, which only the kernel driver knows.
     pub spared: Sockets,
 }
@@ -87,11 +89,15 @@ pub struct ReturnRoute {
 }
 
 impl Publishing {
-    /// Returns the ports that are published at the host's own addresses, where its programs may listen too.
+    /// Returns the services that are published at the host's own addresses, where its programs may listen too.
+    pub fn at_own_addresses(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.iter().filter(|service| service.publication().is_some_and(|own| own.address.is_none()))
+    }
+
+    /// Returns the ports of [`Self::at_own_addresses`].
     pub fn ports_at_own_addresses(&self) -> BTreeSet<(Protocol, u16)> {
-        let services = self.services.iter();
-        let at_own = services.filter(|service| service.publication().is_some_and(|own| own.address.is_none()));
-        at_own.flat_map(|service| service.published_ports()).map(|port| (port.protocol, port.port)).collect()
+        let ports = self.at_own_addresses().flat_map(|service| service.published_ports());
+        ports.map(|port| (port.protocol, port.port)).collect()
     }
 
     /// Returns each service once for each ingress address by which it is published. Services with a floating address

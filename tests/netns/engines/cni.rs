@@ -345,6 +345,26 @@ fn port_mapping(ip: &str, port: u16) -> Value {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn a_published_service_leaves_the_port_of_a_container_alone() {
+    let lab = Lab::bare("port-kept", 2, 1);
+    lab.launch(1, &[]);
+    let ports = json!({ "portMappings": [port_mapping("", 7010)] });
+    let config = json!({ "isDefaultGateway": true, "ipMasq": true, "runtimeConfig": ports });
+    parse_result(call_plugin(&lab, "host1", "ADD", "c1", &config));
+    let _server = lab.helper("c1", &["seen-serve"]);
+
+    let added = lab.sh("host1", "weft service add web --port 80 --label app=web --publish 7010:80 --publish 7020:80");
+    assert!(added.contains("7010/tcp and keeps its clients"), "{added}");
+    eventually("the service has its other port", PROPAGATION_TIMEOUT, || {
+        let table = lab.sh("host1", "nft list table inet weft_service || true");
+        ensure(table.contains("7020"), table)
+    });
+    let seen = lab.task("host2", &["seen-as", "198.18.0.1", "7010"]);
+    assert_eq!(seen.last().map(String::as_str), Some("198.18.0.2"), "{seen:?}");
+}
+
+#[test]
 #[ignore = "needs root and br_netfilter"]
 fn published_ports_reach_the_container_from_everywhere_and_are_removed_with_it() {
     let lab = Lab::bare("ports-of-host", 2, 3);

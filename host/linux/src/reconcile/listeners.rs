@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{debug, warn};
 use weft_api::service::{Port, Protocol};
-use weft_rules::service::{self, Precedence, Publishing, Service, Sockets, is_in_use};
+use weft_rules::service::{self, Precedence, Publishing, Sockets, is_in_use};
 use weft_rules::{Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, error_for};
@@ -28,17 +27,17 @@ pub(super) struct Listeners {
 }
 
 impl Reconcile for Listeners {
-    type Spec = Vec<Arc<Service>>;
+    type Spec = Publishing;
     const PACE: Pace = Pace::every(PORT_CONFLICT_CHECK_INTERVAL);
 
-    async fn reconcile(&mut self, published: &Versioned<Self::Spec>) -> Outcome {
+    async fn reconcile(&mut self, publishing: &Versioned<Self::Spec>) -> Outcome {
         let mut outcome = Outcome::default();
-        if published.is_empty() {
+        if publishing.at_own_addresses().next().is_none() {
             return outcome;
         }
-        let listening = listening_sockets();
+        let listening = listening_sockets(publishing);
         let precedence = load(&self.precedence_file).unwrap_or_default();
-        for service in published.iter() {
+        for service in publishing.at_own_addresses() {
             for Port { protocol, port, .. } in service.published_ports() {
                 if !is_in_use(&listening, protocol, port) {
                     continue;
@@ -79,7 +78,7 @@ impl SparedPrograms {
         if !is_complete && published.is_empty() && self.precedence.is_some() {
             return false;
         }
-        let listening = if published.is_empty() { Sockets::new() } else { listening_sockets() };
+        let listening = if published.is_empty() { Sockets::new() } else { listening_sockets(publishing) };
         let mut precedence = self.precedence.clone().unwrap_or_default();
         // The table of release 0.5.0, which recorded nothing, has taken all its ports.
         if self.precedence.is_none() && nftables::exists(service::TABLE) {
@@ -104,8 +103,9 @@ impl SparedPrograms {
     }
 }
 
-fn listening_sockets() -> Sockets {
-    let mut sockets = Sockets::new();
+/// Returns the sockets on which programs listen, and the ports that lead to containers.
+fn listening_sockets(publishing: &Publishing) -> Sockets {
+    let mut sockets = publishing.host_ports.clone();
     for protocol in Protocol::ALL {
         match own_listeners(protocol) {
             Ok(found) => sockets.extend(found.into_iter().map(|socket| (protocol, socket))),
