@@ -11,8 +11,8 @@ use weft_api::Cidr;
 use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::gateway::Gateway;
+use crate::policy::closed_links::ClosedLinks;
 use crate::service::{ReturnRoute, ServiceRules};
-use crate::tables::closed_links::ClosedLinks;
 use crate::tables::docker_bridges::JoinedBridge;
 use crate::tables::expose::Exposed;
 

@@ -1,6 +1,5 @@
 //! The small nftables tables, each a function of a few inputs. Policies, services and gateways have their own modules.
 
-pub mod closed_links;
 pub mod docker_bridges;
 pub mod docker_queries;
 pub mod engine_bridges;

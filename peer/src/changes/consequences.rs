@@ -19,8 +19,7 @@ use weft_wire::PeerName;
 use super::Situation;
 use super::situation::list;
 use crate::Object;
-use crate::status::ClosedPorts;
-use crate::warning::MAX_NAMED;
+use crate::warning::{ClosedPorts, MAX_NAMED};
 
 /// The most sentences about newly allowed connections.
 const MAX_OPENINGS: usize = 64;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use weft_api::docker_ports::{DOCKER_PORTS_LABEL, PortRange};
 use weft_api::policy::UNFILTERED_LABEL;
 use weft_rules::OtherLink;
+use weft_rules::policy::closed_links::ClosedLinks;
 use weft_rules::policy::{Container, Direction, Interface as PolicyInterface, Labels, Namespaces};
-use weft_rules::tables::closed_links::ClosedLinks;
 use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_rules::tables::gate::Gate;
 

@@ -1,13 +1,9 @@
 //! Tells which published ports and which interfaces of containers the policies close.
 
-use std::collections::BTreeSet;
-
-use weft_api::docker_ports::PortRange;
-use weft_api::policy::OUTSIDE_LABEL;
 use weft_rules::policy::compile;
 
 use super::Status;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::{ClosedPorts, MAX_NAMED, Warning};
 
 impl Status<'_> {
     /// Returns a note for each local container whose policies admit no client at a port that Docker publishes, and a
@@ -43,28 +39,5 @@ impl Status<'_> {
         });
         warnings.extend(closed.take(MAX_NAMED));
         warnings
-    }
-}
-
-/// The published ports of one container that admit no client.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClosedPorts(pub(crate) Vec<PortRange>);
-
-impl ClosedPorts {
-    /// Lists the host's ports. Docker publishes most for both IP versions, and they stand once.
-    pub(crate) fn names(&self) -> String {
-        Vec::from_iter(BTreeSet::from_iter(self.0.iter().map(PortRange::to_string))).join(", ")
-    }
-
-    /// Says which rule of a policy would open the ports.
-    pub(crate) fn remedy(&self) -> String {
-        let ports = self.0.iter().map(|range| {
-            let end = if range.more > 0 { format!(", endPort: {}", range.targets().end()) } else { String::new() };
-            format!("{{protocol: {}, port: {}{end}}}", range.protocol.label().to_uppercase(), range.target)
-        });
-        let ports = Vec::from_iter(BTreeSet::from_iter(ports)).join(", ");
-        format!(
-            "to admit clients there, add the ingress rule `{{from: [{{podSelector: {{matchLabels: {{{OUTSIDE_LABEL}: \"true\"}}}}}}], ports: [{ports}]}}`"
-        )
     }
 }

@@ -32,7 +32,6 @@ use weft_rules::service::Service;
 use weft_rules::{Part, Subject, Tracker};
 use weft_wire::{Network, NetworkKey, PeerName};
 
-pub(crate) use self::closed_paths::ClosedPorts;
 pub use self::connections::Judge;
 pub use self::directory::Directory;
 pub use self::report::Counters;

@@ -2,6 +2,7 @@
 //!
 //! The part that notices a fault returns the variant; `status::warnings` collects them.
 
+mod closed_ports;
 mod diagnosis;
 
 use std::net::IpAddr;
@@ -12,8 +13,8 @@ use weft_api::gateway_bridge;
 use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
 
+pub(crate) use self::closed_ports::ClosedPorts;
 use crate::project_faults::ProjectFault;
-use crate::status::ClosedPorts;
 
 /// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
 /// readable in a large network.

@@ -16,6 +16,7 @@
 //! and [`Builder`].
 
 mod admission;
+pub mod closed_links;
 mod container;
 pub mod denied;
 pub(crate) mod field;
@@ -35,7 +36,6 @@ pub(crate) use manifest::CLUSTER_KIND;
 pub use manifest::{Direction, KIND, Policy, PolicyProtocol};
 pub use published_labels::{NegatedKeys, label_keys};
 pub use selector::{Labels, Namespaces, namespace};
-pub(crate) use table::OTHER_PORTS;
 pub use table::{Builder, Host, Interface, PUBLISHED_TABLE, PolicyRules, PublishedRules, TABLE};
 pub use verdicts::openings::{End, Opening, Relabelled, openings};
 pub use verdicts::{Denied, Outside, Packet, Verdict, Verdicts, compile};

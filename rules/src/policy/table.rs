@@ -46,11 +46,10 @@ use crate::ByHost;
 use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId, Type};
 use crate::policy::{Container, ContainerList, Direction, Namespaces, Policy};
 use crate::tables::gate::Gate;
+use crate::tables::interlock;
 
 /// The id of the nftables table that holds all policy rules.
 pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_policy");
-/// The name of the set [`Host::other_ports`].
-pub(crate) const OTHER_PORTS: &str = "other_ports";
 
 /// The inputs from which the nftables table of policies is built. Without policies there is no table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,6 +67,20 @@ pub struct PolicyRules {
     /// True once a new run has caught up with its peers. Until then the table of an earlier run stays as it is, and the
     /// part does not count as applied. If there is no such table, the new one is written at once.
     pub is_complete: bool,
+}
+
+impl PolicyRules {
+    /// Builds the [`interlock`] table, which has the gate too; `None` if there are no policies and no gate.
+    pub fn interlock(&self) -> Option<Table> {
+        let mut table = interlock::empty_table();
+        if !self.policies.is_empty() {
+            interlock::add_checks(&mut table, self.host.other_ports());
+        }
+        if let Some(gate) = &self.gate {
+            gate.add_to(&mut table, &self.host.addresses);
+        }
+        if table.chains.is_empty() { None } else { Some(table) }
+    }
 }
 
 /// The addresses and interfaces that policy rules depend on, besides policies and containers.
@@ -95,7 +108,7 @@ pub struct Host {
 
 impl Host {
     /// Returns the set of the ports that the host's containers have on bridges that are not weft's.
-    pub(crate) fn other_ports(&self) -> Set {
+    fn other_ports(&self) -> Set {
         let others = self.interfaces.iter().filter(|interface| !interface.is_on_weft());
         Set::new([Type::Ifname]).with_keys(others.map(|interface| &interface.port))
     }

@@ -31,7 +31,7 @@ pub struct Gate {
 
 impl Gate {
     /// Adds the gate's sets and chains. Containers reach the addresses of their `host` without a gateway.
-    pub(super) fn add_to(&self, table: &mut Table, host: &BTreeSet<IpAddr>) {
+    pub(crate) fn add_to(&self, table: &mut Table, host: &BTreeSet<IpAddr>) {
         table.add_set("known", Set::new([Type::Ifname]).with_keys(&self.known));
         table.add_set("unrouted", Set::new([Type::Ifname]).with_keys(&self.unrouted));
         // A kernel that finds no neighbour keeps its packets, and would send them when the gate is gone.

@@ -7,10 +7,8 @@
 //! policies has no owner, because it must go on filtering while the router is down. Write this table after that one,
 //! and remove it before.
 
-use crate::PolicyRules;
 use crate::nft::Field::{self, Iifgroup, Iifname, Oifgroup, Oifname, Priority};
-use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
-use crate::policy::OTHER_PORTS;
+use crate::nft::{Chain, Family, Hook, Rule, Set, Table, TableId};
 
 /// The id of the nftables table that drops frames which the policies have not stamped.
 ///
@@ -23,6 +21,8 @@ pub const TABLE: TableId = TableId::new(Family::Bridge, "weft_interlock ");
 pub const PORT_PREFIX: &str = "weftpl";
 /// The link group of the containers' ports that weft has adopted on Docker's bridges, which keep Docker's names.
 pub const ADOPTED: u32 = 6783;
+/// The name of the set of the ports that containers have on bridges that are not weft's.
+pub(crate) const OTHER_PORTS: &str = "other_ports";
 /// The prefix of the names of the resolver's links, which every container may reach.
 pub const RESOLVER_PREFIX: &str = "weftdns";
 /// The priority of a frame from a container after priority -202 of the hooks `forward` and `input`. Its low bits, by
@@ -41,21 +41,18 @@ pub(crate) fn to_container() -> [Rule; 2] {
     [Rule::new().starts_with(Oifname, PORT_PREFIX), Rule::new().eq(Oifgroup, ADOPTED)]
 }
 
-/// Builds the interlock table, with the [gate](super::gate); `None` if there are no policies and no gate.
-pub fn table(rules: &PolicyRules) -> Option<Table> {
-    let mut table = Table::new(TABLE);
-    table.is_owned = true;
-    if !rules.policies.is_empty() {
-        table.add_set(OTHER_PORTS, rules.host.other_ports());
-        table.add_chain("forward_egress", egress_chain(Hook::Forward));
-        table.add_chain("input_egress", egress_chain(Hook::Input));
-        table.add_chain("forward_ingress", ingress_chain(Hook::Forward));
-        table.add_chain("output_ingress", ingress_chain(Hook::Output));
-    }
-    if let Some(gate) = &rules.gate {
-        gate.add_to(&mut table, &rules.host.addresses);
-    }
-    if table.chains.is_empty() { None } else { Some(table) }
+/// Returns the interlock table without chains.
+pub(crate) fn empty_table() -> Table {
+    Table { is_owned: true, ..Table::new(TABLE) }
+}
+
+/// Adds the chains that check the stamps, also at these [`OTHER_PORTS`].
+pub(crate) fn add_checks(table: &mut Table, other_ports: Set) {
+    table.add_set(OTHER_PORTS, other_ports);
+    table.add_chain("forward_egress", egress_chain(Hook::Forward));
+    table.add_chain("input_egress", egress_chain(Hook::Input));
+    table.add_chain("forward_ingress", ingress_chain(Hook::Forward));
+    table.add_chain("output_ingress", ingress_chain(Hook::Output));
 }
 
 fn egress_chain(hook: Hook) -> Chain {

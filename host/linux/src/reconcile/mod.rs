@@ -43,9 +43,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_rules::nft::TableId;
-use weft_rules::tables::{
-    closed_links, docker_bridges, expose, fence::TABLE as FENCE, router_advertisements, vxlan_guard,
-};
+use weft_rules::tables::{docker_bridges, expose, fence::TABLE as FENCE, router_advertisements, vxlan_guard};
 use weft_rules::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
@@ -417,7 +415,7 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
         if let Some(ns) = location.open() {
             // A container that cannot be entered keeps a table that leads nowhere.
             let _ = run_in(&ns, || {
-                [service::TABLE, gateway::replies::TABLE, closed_links::TABLE].map(nftables::delete_table)
+                [service::TABLE, gateway::replies::TABLE, policy::closed_links::TABLE].map(nftables::delete_table)
             });
         }
     }

@@ -6,7 +6,6 @@ use weft_rules::gateway::{self, Gateway};
 use weft_rules::nft::{Table, TableId};
 use weft_rules::policy::{self, Policy};
 use weft_rules::service::{self, Publishing, Service, Sockets};
-use weft_rules::tables::interlock;
 use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
 /// The desired state from which one nftables table is built.
@@ -28,7 +27,7 @@ pub(super) trait Rules: Clone {
     fn name(object: &Self::Object) -> String;
     /// Replaces the chosen objects by rules that fail closed.
     fn close(&mut self, is_chosen: impl Fn(&Arc<Self::Object>) -> bool);
-    /// Builds the [`interlock`], which only the table of policies has.
+    /// Builds the interlock, which only the table of policies has.
     fn interlock(&self) -> Option<Table> {
         None
     }
@@ -68,7 +67,7 @@ impl Rules for PolicyRules {
     }
 
     fn interlock(&self) -> Option<Table> {
-        interlock::table(self)
+        Self::interlock(self)
     }
 }
 

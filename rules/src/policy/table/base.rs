@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use super::blocks::{Rules, drop_counters, types};
-use super::published::{ADMITTED, to_range};
-use super::{HalfFlow, Host, OTHER_PORTS, TABLE, spoofing};
+use super::blocks::{Rules, drop_counters, to_range, types};
+use super::{HalfFlow, Host, TABLE, spoofing};
 use crate::nft::Field::{
     self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Mark, Oifname, Priority, Saddr,
     Skuid, Sport,
@@ -16,8 +15,12 @@ use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
 use crate::nft::{Chain, ETHERTYPE_ARP, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
 use crate::policy::Direction;
 use crate::tables::docker_bridges::DOCKER_PORT_PREFIX;
-use crate::tables::interlock::{EGRESS_STAMP, INGRESS_STAMP, RESOLVER_PREFIX, from_container, to_container};
+use crate::tables::interlock::{
+    EGRESS_STAMP, INGRESS_STAMP, OTHER_PORTS, RESOLVER_PREFIX, from_container, to_container,
+};
 
+/// The bit of the mark of a packet whose sender the policies admit at a published port.
+pub(super) const ADMITTED: u32 = 0x0040_0000;
 /// The name of the set of the ports of isolated containers.
 pub(super) const ISOLATED: &str = "isolated";
 /// The name of the set of the ports that are isolated for egress.

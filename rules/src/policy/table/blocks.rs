@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use weft_api::docker_ports::PortRange;
+
+use crate::nft::Field::{Daddr, Dport, L4proto};
 use crate::nft::{Chain, Field, Hook, Ip, Rule, Set, Type};
 
 /// The time after its last dropped frame for which a denied flow is still listed by `weft policy denied`.
@@ -42,6 +45,16 @@ impl Rules {
 /// Returns an empty set that counts dropped frames by this key, for `weft policy denied`.
 pub(super) fn drop_counters(key: &[Field]) -> Set {
     Set::dynamic(types(key), DENIED_FLOW_LIFETIME, MAX_DENIED_FLOWS)
+}
+
+/// Returns a rule that matches the packets to a range of published ports, at any address if the range has none.
+pub(super) fn to_range(range: PortRange) -> Rule {
+    let ip = Ip::of(range.at.ip());
+    let rule = Rule::new().ip(ip).eq(L4proto, range.protocol.number()).in_range(Dport, range.ports());
+    match range.address() {
+        Some(address) => rule.eq(Daddr(ip), address),
+        None => rule,
+    }
 }
 
 pub(super) fn types(key: &[Field]) -> Vec<Type> {

@@ -5,8 +5,9 @@
 
 use super::base::HOST;
 use super::spoofing::REGISTERED;
-use super::{HalfFlow, Host, OTHER_PORTS};
+use super::{HalfFlow, Host};
 use crate::nft::{Field, Ip, Rule, Set, TO_HOST, Table, Type, versioned};
+use crate::tables::interlock::OTHER_PORTS;
 
 const INGRESS: &str = "ingress_addresses";
 const HOST_MAC: &str = "host_mac";

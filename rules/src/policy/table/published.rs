@@ -17,8 +17,9 @@ use std::sync::Arc;
 use weft_api::docker_ports::PortRange;
 use weft_api::service::Protocol;
 
-use super::base::{DENY, add_denials};
-use crate::nft::Field::{CtStatus, Daddr, DaddrType, Dport, Iifname, L4proto, Saddr};
+use super::base::{ADMITTED, DENY, add_denials};
+use super::blocks::to_range;
+use crate::nft::Field::{CtStatus, Daddr, DaddrType, Dport, Iifname, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
 use crate::policy::verdicts::clients::Clients;
 use crate::policy::{Container, Namespaces, Policy, compile};
@@ -26,8 +27,6 @@ use crate::policy::{Container, Namespaces, Policy, compile};
 /// The id of the table that judges the clients of Docker's published ports.
 pub const PUBLISHED_TABLE: TableId = TableId::new(Family::Inet, "weft_published");
 
-/// The bit of the mark of a packet whose sender the policies admit at a published port.
-pub(super) const ADMITTED: u32 = 0x0040_0000;
 /// The priority of the chains: after connection tracking, and before Docker translates the destination.
 const PRIORITY: i32 = -150;
 /// `IPS_CONFIRMED`: the status of a tracked flow whose first packet has left.
@@ -81,16 +80,6 @@ impl PublishedRules {
         let of_host = [Rule::new().tcp_not_opening().accept()].into_iter().chain(retries);
         table.add_chain("output", Chain::filter(Hook::Output, 0, of_host));
         Some(table)
-    }
-}
-
-/// Returns a rule that matches the packets to a range of published ports, at any address if the range has none.
-pub(super) fn to_range(range: PortRange) -> Rule {
-    let ip = Ip::of(range.at.ip());
-    let rule = Rule::new().ip(ip).eq(L4proto, range.protocol.number()).in_range(Dport, range.ports());
-    match range.address() {
-        Some(address) => rule.eq(Daddr(ip), address),
-        None => rule,
     }
 }
 

@@ -12,14 +12,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::Interface;
 use super::blocks::{Rules, drop_counters, types};
-use super::{Interface, OTHER_PORTS};
 use crate::PolicyRules;
 use crate::nft::Field::{
     self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname, NdTarget, Oifname,
     Priority, Saddr, VlanTag,
 };
 use crate::nft::{Chain, Ip, Map, Rule, Set, Source, Table, Type, Verdict, versioned};
+use crate::tables::interlock::OTHER_PORTS;
 
 /// The name of the chain that checks the source of each frame from a container.
 pub(super) const CHECK_SOURCE: &str = "check_source";

@@ -199,7 +199,7 @@ fn an_owned_table_survives_a_flush_and_is_deleted_with_its_writer() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::watching(interlock::TABLE);
         let table =
-            Arc::new(interlock::table(&PolicyRules { gate: Some(Gate::default()), ..PolicyRules::default() }).unwrap());
+            Arc::new(PolicyRules { gate: Some(Gate::default()), ..PolicyRules::default() }.interlock().unwrap());
         if let Err(error) = writer.sync(Some(&table)) {
             assert!(error.is_unsupported() && error.to_string().contains("Linux 5.12"), "{error}");
             return;

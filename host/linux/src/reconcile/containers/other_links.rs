@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_rules::OtherLink;
-use weft_rules::tables::closed_links::{self, ClosedLinks};
+use weft_rules::policy::closed_links::{self, ClosedLinks};
 use weft_rules::tables::interlock::PORT_PREFIX;
 
 use crate::container::sandboxes::is_claimed;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::nft::Field::{Iifname, Oifname};
 use crate::nft::{Chain, Family, Hook, Rule, Table, TableId};
-use crate::policy::Direction;
+use crate::policy::manifest::Direction;
 
 /// The id of the table.
 pub const TABLE: TableId = TableId::new(Family::Inet, "weft_closed");
