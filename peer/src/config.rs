@@ -35,6 +35,8 @@ pub struct Config {
     pub dns: Option<DnsConfig>,
     /// The default network's bridge.
     pub bridge: String,
+    /// True if the router starts Docker's plugin, which reports Docker's containers.
+    pub has_plugin: bool,
     /// The path to which the state found at the start was moved, if it was a copy of another host's.
     pub copied_state: Option<String>,
     /// The names of the [`NetworkSettings`] that the operator did not set. The host adopts them from its targets while

@@ -112,8 +112,8 @@ pub struct ContainerPort {
     pub return_routes: Option<BTreeSet<ReturnRoute>>,
     /// The container's interfaces that are closed; `None` unless it has one that policies cannot filter.
     pub closed_links: Option<ClosedLinks>,
-    /// True while the container's engine has yet to report its labels.
-    pub awaits_labels: bool,
+    /// True while the container's engine has yet to report its labels or its published ports.
+    pub awaits_engine: bool,
 }
 
 /// The port to which a bridge sends the frames for a MAC. There are too many MACs to compare as a whole, so each change

@@ -97,6 +97,24 @@ fn no_client_slips_through_dockers_proxy_while_a_container_starts() {
 }
 
 #[test]
+fn dockers_proxy_serves_nobody_until_the_plugin_has_reported_its_port() {
+    let bed = host_and_outside();
+    apply(&bed, "db", "ingress: []");
+    bed.sh("node01", &format!("docker run -d --name client --runtime=runc {BUSYBOX} sleep infinity"));
+    let plugin = "$(pgrep -f '^weft --socket .* plugin')";
+    bed.sh("node01", &format!("kill -STOP {plugin}"));
+    bed.sh("node01", &format!("docker run -d --name db --runtime=weft -l role=db -p 8080:80 {BUSYBOX} {SERVER}"));
+    // Docker leads the clients on a container's own bridge through its proxy.
+    let fetch = "docker exec client timeout 2 wget -qO- 10.77.0.1:8080/cgi-bin/ip";
+    for _ in 0..3 {
+        bed.sh("node01", &format!("! {fetch}"));
+    }
+    bed.sh("node01", &format!("kill -CONT {plugin}"));
+    wait_for_text(&bed, "node01", "curl -sm2 127.0.0.1:8080/cgi-bin/ip", "from");
+    bed.sh("node01", &format!("! {fetch}"));
+}
+
+#[test]
 fn neighbours_on_dockers_default_bridge_are_judged_by_their_labels() {
     let bed = host_and_outside();
     for (name, runtime) in [("db", "weft"), ("web", "weft"), ("edge", "weft"), ("plain", "runc")] {

@@ -146,6 +146,7 @@ impl Config {
                     ttl: dns.ttl,
                 }),
                 bridge: settings.bridge.as_str().to_owned(),
+                has_plugin: !settings.no_plugin,
                 copied_state: None,
                 unset_network_settings: settings.left_to_network(),
                 verify: weft_trust::verify,

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::Cidr;
 use weft_api::docker_ports::{DOCKER_PORTS_LABEL, PortRange};
+use weft_api::endpoint::Owner;
 use weft_api::policy::UNFILTERED_LABEL;
 use weft_rules::OtherLink;
 use weft_rules::policy::closed_links::ClosedLinks;
@@ -154,6 +156,15 @@ impl Containers {
         unrouted.retain(|port| port.starts_with(DOCKER_PORT_PREFIX));
         let destinations = selectors.gateways.iter().flat_map(|gateway| &gateway.spec().to).copied().collect();
         (starting, Some(Gate { known, unrouted, destinations }))
+    }
+
+    /// Returns whether the plugin has yet to report the ports of a container that weft's runtime has attached. Its labels
+    /// come with the attach, but a starting dockerd answers no questions.
+    pub(crate) fn awaits_docker_ports(&self, interface: &Interface, docker_subnets: &[Cidr]) -> bool {
+        let mut addresses = self.other_links(interface).flat_map(|link| &link.addresses);
+        Owner::of(interface.container.as_str()) == Owner::Docker
+            && !self.endpoints.knows_docker_ports(&interface.container)
+            && addresses.any(|addr| docker_subnets.iter().any(|subnet| subnet.contains(*addr)))
     }
 
     /// Returns the ports that an engine has created for the container that has this interface.

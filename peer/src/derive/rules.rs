@@ -268,7 +268,9 @@ impl Sources<'_> {
                 routes: None,
                 return_routes: None,
                 closed_links: self.containers.closed_links(interface, &self.derived.selectors, &namespaces),
-                awaits_labels: self.containers.endpoints.awaits_labels(&interface.container),
+                awaits_engine: self.containers.endpoints.awaits_labels(&interface.container)
+                    || self.config.has_plugin
+                        && self.containers.awaits_docker_ports(interface, &self.derived.docker_subnets),
             };
             if interface.is_routed(self.config) && (had_gateways || publishing.is_some()) {
                 let labels = if needs_labels { self.containers.labels(&interface.container) } else { None };

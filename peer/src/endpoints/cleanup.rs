@@ -31,7 +31,7 @@ impl EndpointCommands<'_> {
     pub fn sync(&mut self, report: &Sync) -> Outcome<Synced> {
         if report.owners.contains(&Owner::Docker) {
             self.endpoints.docker_services.update(report.declared.iter().cloned().collect());
-            self.endpoints.set_docker_ports(&report.ports);
+            self.endpoints.set_docker_ports(&report.ports, &report.running);
         }
         let running = keys(&report.running);
         let stopped = keys(&report.stopped);

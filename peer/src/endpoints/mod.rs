@@ -66,7 +66,9 @@ pub(crate) struct Endpoints {
     pub(crate) docker_services: Counted<BTreeSet<String>>,
     /// The ports that Docker publishes; `None` until its plugin has reported them.
     pub(crate) docker_ports: Option<Vec<DockerPorts>>,
-    /// The number of changes of the `docker_ports`, and of the ports that are starting or have settled.
+    /// The containers that ran when Docker's plugin reported those ports.
+    docker_running: BTreeSet<ContainerId>,
+    /// The number of changes of what Docker's plugin reports, and of the ports that are starting or have settled.
     pub(crate) path_changes: u64,
     /// This host's scope, if it has one.
     pub(crate) scope: Option<Scope>,
@@ -332,9 +334,11 @@ impl Endpoints {
     }
 
     /// Replaces the ports that Docker publishes, and has the containers rebuilt whose ports have changed.
-    fn set_docker_ports(&mut self, all: &[DockerPorts]) {
+    fn set_docker_ports(&mut self, all: &[DockerPorts], running: &[ContainerId]) {
         let before = self.docker_ports.replace(all.to_vec());
-        self.path_changes += u64::from(before.as_deref() != Some(all));
+        let running = BTreeSet::from_iter(running.iter().cloned());
+        self.path_changes += u64::from(before.as_deref() != Some(all) || self.docker_running != running);
+        self.docker_running = running;
         let before = before.unwrap_or_default();
         let ended = before.iter().filter(|ports| !all.contains(ports));
         for id in ended.chain(all.iter().filter(|ports| !before.contains(ports))).flat_map(|ports| &ports.records) {
@@ -342,6 +346,11 @@ impl Endpoints {
                 self.edited.extend(record.interfaces.iter().map(|interface| interface.container.to_string()));
             }
         }
+    }
+
+    /// Returns whether Docker's plugin has reported a container as running, and with that its ports.
+    pub(crate) fn knows_docker_ports(&self, id: &ContainerId) -> bool {
+        self.docker_running.contains(id)
     }
 
     /// Returns the ports that Docker publishes for a container.

@@ -248,6 +248,7 @@ impl Peer {
             },
             dns: Some(DnsConfig { domain: domain(), listen: SocketAddrV4::new(DNS, 53), ttl: 1 }),
             bridge: "weft".to_owned(),
+            has_plugin: true,
             copied_state: None,
             unset_network_settings: BTreeSet::new(),
             verify: verify_once,

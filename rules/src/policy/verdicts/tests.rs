@@ -61,7 +61,7 @@ fn the_subnets_of_a_published_port_give_each_client_its_own_verdict() {
         { "from": [{ "podSelector": {} }] },
     ]);
     let db = container("10.0.0.1", "");
-    let verdicts = compile([&policy("p", json!({ "ingress": ingress }))], &[db.clone()], &Namespaces::default());
+    let verdicts = compile([&policy("p", json!({ "ingress": ingress }))], &[], &Namespaces::default());
     let single = |at: &str| PortRange::single(weft_wire::Protocol::Tcp, at.parse().unwrap(), 80);
     let ranges = [PortRange { more: 3, ..single("0.0.0.0:8080") }, single("127.0.0.1:9090")];
 

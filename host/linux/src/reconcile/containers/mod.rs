@@ -213,7 +213,8 @@ impl Containers {
         }
     }
 
-    /// Advances the ports that are starting. That of a container is ready once it has its labels and its routes.
+    /// Advances the ports that are starting. That of a container is ready once its engine has described it, and it has its
+    /// routes.
     fn update_startups(&mut self, spec: &desired::Containers) {
         let ports = self.cache.links().filter(|link| {
             self.containers.contains_key(name_of(link)) || name_of(link).starts_with(DOCKER_PORT_PREFIX)
@@ -223,7 +224,7 @@ impl Containers {
                 return true;
             };
             let needs_routes = port.routes.as_ref().is_some_and(|routes| !routes.is_empty());
-            !(port.awaits_labels || needs_routes && container.routes.error().is_some())
+            !(port.awaits_engine || needs_routes && container.routes.error().is_some())
         });
     }
 

@@ -14,7 +14,7 @@ async fn set_ports(host: &mut Host, ports: &[impl ToString], services: Option<Se
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         routes: None,
         closed_links: None,
-        awaits_labels: false,
+        awaits_engine: false,
     };
     let ports = ports.iter().map(|name| (name.to_string(), port.clone())).collect();
     let containers = weft_rules::Containers { ports, services };
