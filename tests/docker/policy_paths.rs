@@ -147,6 +147,12 @@ fn neighbours_on_dockers_default_bridge_are_judged_by_their_labels() {
     assert_judged();
     bed.sh("node01", "weft stop");
     assert_judged();
+
+    // Without a router, nothing would filter the new ports.
+    bed.sh("node01", "docker update --restart always db && docker kill db");
+    assert!(bed.on("node01", &["docker", "start", "db"]).any_failure().contains("while the host has policies"));
+    bed.sh("node01", "weft launch");
+    bed.wait_for_ping("node01", "web", "db");
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! `weft hook`: the OCI hooks that runc runs before a container's first process and after its last.
 //!
 //! `attach` attaches the container with the same code as `weft attach`. If it fails or times out, the container does
-//! not start and Docker shows the reason from standard error. Only if no router is running does it start anyway, to be
-//! attached later ([`late`]). `free` removes the names, and also the addresses if the container will not start again; a
-//! stopped container keeps its address for its next start.
+//! not start and Docker shows the reason from standard error. Only if no router is running and the host has no policies
+//! does it start anyway, to be attached later ([`late`]). `free` removes the names, and also the addresses if the
+//! container will not start again; a stopped container keeps its address for its next start.
 //!
 //! Invariant: a hook always terminates, whatever the router, other peers or Docker do.
 
@@ -18,6 +18,8 @@ use weft_api::values::one_line;
 use weft_api::{Client, ContainerId, routes};
 use weft_attach::calls::hint;
 use weft_attach::names::of_container;
+use weft_linux::firewall::nftables;
+use weft_rules::policy;
 
 use super::attach_at_start::{State, attach_container, failed_call, is_absence};
 use super::bundle::{ATTACH, Bundle, FREE};
@@ -71,6 +73,10 @@ async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
     // Wait for a router that is restarting, so that the container's first process finds its network.
     let client = &if late::is_router_expected(client.socket()) { client.patient() } else { client.clone() };
     match attach_container(client, &state).await {
+        Err(absent) if is_absence(&absent) && nftables::exists(policy::TABLE) => {
+            let text = format!("no container starts without a router while the host has policies: {absent}");
+            Err(absent.context(text))
+        }
         Err(absent) if is_absence(&absent) => late::add_pending(client.socket(), &state).map_err(|error| {
             let text = format!("{absent}, and the container cannot wait for it: {error}");
             absent.context(text)
