@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::project::project_of_network;
 use weft_attach::DockerNames;
 use weft_attach::docker_client::model::Network;
 use weft_attach::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
@@ -71,8 +72,28 @@ impl Inventory {
             self.networks = networks.into_iter().map(|network| (network.name.clone(), network)).collect();
         }
         self.containers = containers;
+        self.restore_service_names();
         self.adopted = self.by_endpoint(ports);
         Ok(())
+    }
+
+    /// Gives replicas their service's name on the networks of their own project on which they have no alias at all.
+    /// Compose gives each replica one, but reconnects it without any when it replaces a network, as on the way onto weft.
+    fn restore_service_names(&mut self) {
+        for (container, details) in self.containers.iter_mut().filter(|(container, _)| container.running) {
+            let Some(service) = &container.service else {
+                continue;
+            };
+            for endpoint in &container.endpoints {
+                let network = self.networks.get(&endpoint.network);
+                let project = network.and_then(|network| project_of_network(&network.labels));
+                let aliases = &mut details.names.aliases;
+                if project.as_ref() == Some(&service.project) && aliases.iter().all(|(id, _)| *id != endpoint.id) {
+                    aliases.push((endpoint.id.clone(), service.name.clone()));
+                    details.names.service = None;
+                }
+            }
+        }
     }
 
     /// Finds the endpoint of each port. Docker's list may still have the former holder of an address, so the MAC counts.
