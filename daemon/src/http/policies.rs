@@ -1,5 +1,6 @@
 //! API handlers for network policies.
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,9 +63,9 @@ async fn apply(
             .unwrap_or("a policy without a name");
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
-    // The plan fetches the labels of other hosts' containers, on which a refusal may rest.
-    manifests::plan(&daemon, &Vec::from_iter(policies.iter().cloned().map(Manifest::Policy)), false).await?;
+    let as_manifests = Vec::from_iter(policies.iter().cloned().map(Manifest::Policy));
     let described = if body.dry_run {
+        manifests::plan(&daemon, &as_manifests, false).await?;
         let since = now().unix_seconds();
         let tried = policies.into_iter().map(move |policy| PolicyInForce {
             policy: Arc::new(policy),
@@ -74,6 +75,8 @@ async fn apply(
         daemon.examine(view, |view| tried.map(|entry| view.describe(&entry)).collect()).await?
     } else {
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();
+        // This fetches the labels of other hosts' containers, on which a refusal may rest.
+        daemon.command(move |peer, now| peer.prepare(&as_manifests, now)).await?;
         daemon.command(move |peer, now| peer.apply_policies(&policies, now)).await?;
         wait_for(&daemon, Goal::Labels).await?;
         daemon
@@ -109,7 +112,8 @@ pub(super) async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<a
             let spoofed = spoofed
                 .iter()
                 .filter_map(|element| denied::spoofed_flow(element, view.containers.iter().map(Arc::as_ref)));
-            let judge = view.judge(&packets);
+            // Each scrape of the metrics comes here, mostly without a denied flow.
+            let judge = LazyCell::new(|| view.judge(&packets));
             (Vec::from_iter(packets.iter().map(|packet| judge.test(packet).denied)), spoofed.collect::<Vec<_>>())
         })
         .await?;
