@@ -1,17 +1,16 @@
-//! A root-only Unix socket, and how to tell whether it is ours.
+//! The rules for the path of the router's control socket, which only root can open.
 //!
-//! A killed router leaves its socket behind, and the next one replaces it. Another program's socket is never removed,
-//! whether or not that program is running. Ours is recognized by its usual name, or by a hard link that we create next
-//! to it.
+//! A killed router leaves its socket behind, and the next one replaces it. A socket that has a listener is never
+//! replaced, and neither is another program's. In weft's own directory, a file that is in the way is moved aside.
 
-use std::ffi::OsString;
-use std::fs::{self, DirBuilder, Permissions};
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt};
-use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
+use std::os::unix::net::SocketAddr;
+use std::path::Path;
 
 use tokio::net::UnixListener;
+use weft_linux::system::socket::{self, Occupant, OwnedSocket};
 
 /// The socket name that only weft uses.
 const SOCKET_NAME: &str = "weft.sock";
@@ -23,6 +22,8 @@ const DIRECTORY_NAME: &str = "weft";
 /// # Errors
 /// Something else is there, or the socket or its directory cannot be made.
 pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
+    // Nobody could connect to a path that is too long for an address.
+    SocketAddr::from_pathname(path)?;
     if let Some(dir) = path.parent() {
         if is_own_directory(dir) && !dir.is_dir() {
             move_aside(dir)?;
@@ -32,23 +33,19 @@ pub(crate) fn listen(path: &Path) -> io::Result<UnixListener> {
     if is_displaced(path) {
         move_aside(path)?;
     }
-    match fs::symlink_metadata(path) {
-        Ok(existing) => {
-            if let Some(why) = reason_to_keep(path, &existing) {
-                let advice = format!("{why}: choose another --socket");
-                return Err(io::Error::new(ErrorKind::AlreadyExists, advice));
-            }
-            fs::remove_file(path)?;
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+    let is_reserved = path.ends_with(SOCKET_NAME);
+    let reason_to_keep = match socket::occupant(path) {
+        Occupant::OtherFile => Some("the path exists and is not a socket"),
+        Occupant::Process(_) => Some("another program answers there"),
+        Occupant::Unknown => Some("a socket is there that does not say whose it is"),
+        Occupant::Abandoned if !is_reserved && !socket::is_own(path) => Some("the socket there is another program's"),
+        Occupant::Abandoned | Occupant::Nothing => None,
+    };
+    if let Some(why) = reason_to_keep {
+        return Err(io::Error::new(ErrorKind::AlreadyExists, format!("{why}: choose another --socket")));
     }
-    let listener = UnixListener::bind(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o600))?;
-    if let Some(mark) = mark(path) {
-        let _ = fs::remove_file(&mark);
-        fs::hard_link(path, &mark)?;
-    }
+    let bind = if is_reserved { OwnedSocket::bind_reserved } else { OwnedSocket::bind };
+    let (_, listener) = bind(path, 0o600)?;
     Ok(listener)
 }
 
@@ -79,42 +76,6 @@ fn is_taken(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
-/// Removes the socket that [`listen`] created, unless it has been replaced.
-pub(crate) fn remove(path: &Path, inode: u64) {
-    if fs::symlink_metadata(path).is_ok_and(|existing| existing.ino() == inode) {
-        let _ = fs::remove_file(path);
-    }
-    if let Some(mark) = mark(path) {
-        let _ = fs::remove_file(mark);
-    }
-}
-
-/// Returns the reason why the existing file must not be removed, if there is one.
-fn reason_to_keep(path: &Path, existing: &fs::Metadata) -> Option<&'static str> {
-    if !existing.file_type().is_socket() {
-        return Some("the path exists and is not a socket");
-    }
-    match UnixStream::connect(path) {
-        Ok(_) => return Some("another program answers there"),
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
-        Err(_) => return Some("a socket is there that does not say whose it is"),
-    }
-    let marked = fs::symlink_metadata(mark(path)?);
-    if marked.is_ok_and(|marked| (marked.dev(), marked.ino()) == (existing.dev(), existing.ino())) {
-        return None;
-    }
-    Some("the socket there is another program's")
-}
-
-/// Returns the path of the hard link that marks a socket as weft's, or `None` if the socket's name is enough.
-fn mark(path: &Path) -> Option<PathBuf> {
-    let name = path.file_name().filter(|name| *name != SOCKET_NAME)?;
-    let mut mark = OsString::from(".");
-    mark.push(name);
-    mark.push(".weft");
-    Some(path.with_file_name(mark))
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixListener as Other;
@@ -132,7 +93,7 @@ mod tests {
             drop(first);
             // As after a crash.
             let second = listen(&path).unwrap();
-            remove(&path, fs::metadata(&path).unwrap().ino());
+            OwnedSocket::at(&path).unwrap().remove();
             drop(second);
             assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 0);
         }
@@ -142,7 +103,7 @@ mod tests {
         drop(running);
         let refused = listen(&docker).unwrap_err().to_string();
         assert!(refused.contains("choose another --socket"), "{refused}");
-        remove(&docker, 0);
+        socket::remove(&docker).unwrap_err();
         assert!(docker.exists());
     }
 }

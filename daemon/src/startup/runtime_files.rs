@@ -5,16 +5,16 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use weft_linux::switch::bridge_link;
+use weft_linux::system::files;
+use weft_linux::system::socket::OwnedSocket;
 
 use crate::daemon::Handle;
 use crate::handover::Sockets;
@@ -27,10 +27,8 @@ const RUNTIME_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files that exist only while the router runs.
 pub(crate) struct RuntimeFiles {
-    socket: PathBuf,
+    socket: watch::Receiver<OwnedSocket>,
     pid_file: PathBuf,
-    /// The inode number that identifies our socket.
-    inode: Arc<AtomicU64>,
     upkeep: JoinHandle<()>,
 }
 
@@ -40,23 +38,16 @@ impl RuntimeFiles {
     /// # Errors
     /// One of the files cannot be made; the error says which.
     pub(crate) fn open(socket: &Path, state_dir: &Path, api: Api) -> anyhow::Result<Self> {
-        let (serving, inode) =
+        let (serving, owned) =
             api.serve(socket).with_context(|| format!("cannot make the control socket {}", socket.display()))?;
         let pid_file = socket.with_file_name("weft.pid");
         write_pid(&pid_file).with_context(|| format!("cannot write {}", pid_file.display()))?;
         if let Err(error) = bridge_link::symlink_list(&bridge_link::list_beside(socket), state_dir) {
             warn!(%error, "cannot save which bridges are joined: a reboot will lose the list");
         }
-        let inode = Arc::new(AtomicU64::new(inode));
-        let upkeep = tokio::spawn(recreate_missing_files(
-            socket.to_owned(),
-            pid_file.clone(),
-            state_dir.to_owned(),
-            api,
-            serving,
-            inode.clone(),
-        ));
-        Ok(Self { socket: socket.to_owned(), pid_file, inode, upkeep })
+        let (owned, socket) = watch::channel(owned);
+        let upkeep = tokio::spawn(recreate_missing_files(owned, pid_file.clone(), state_dir.to_owned(), api, serving));
+        Ok(Self { socket, pid_file, upkeep })
     }
 
     /// Removes the PID file, for a successor that is yet to start.
@@ -73,7 +64,7 @@ impl RuntimeFiles {
     /// Removes the control socket alone. The PID file stays, as after a crash, so a supervisor starts the router again.
     pub(crate) fn close_socket(&self) {
         self.upkeep.abort();
-        socket::remove(&self.socket, self.inode.load(Ordering::Relaxed));
+        self.socket.borrow().remove();
     }
 }
 
@@ -85,24 +76,23 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    fn serve(&self, path: &Path) -> io::Result<(JoinHandle<()>, u64)> {
+    fn serve(&self, path: &Path) -> io::Result<(JoinHandle<()>, OwnedSocket)> {
         let (listener, kept) = self.sockets.open("api".to_owned(), || socket::listen(path)?.into_std())?;
         // Clients see the credentials of the process that last called `listen`, which must not be the predecessor.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
         let listener = self.gate.guard(tokio::net::UnixListener::from_std(listener)?);
-        let inode = fs::symlink_metadata(path)?.ino();
+        let owned = OwnedSocket::at(path)?;
         let daemon = self.daemon.clone();
         let serving = tokio::spawn(async move {
             let _kept = kept;
             http::serve(listener, daemon).await;
         });
-        Ok((serving, inode))
+        Ok((serving, owned))
     }
 }
 
 fn is_missing(path: &Path) -> bool {
-    fs::symlink_metadata(path)
-        .is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
+    fs::symlink_metadata(path).is_err_and(|error| files::is_absence(&error))
 }
 
 fn write_pid(path: &Path) -> io::Result<()> {
@@ -111,24 +101,24 @@ fn write_pid(path: &Path) -> io::Result<()> {
 
 /// Recreates missing files. A file that something else put in their place is left alone.
 async fn recreate_missing_files(
-    socket: PathBuf,
+    owned: watch::Sender<OwnedSocket>,
     pid_file: PathBuf,
     state_dir: PathBuf,
     api: Api,
     mut serving: JoinHandle<()>,
-    inode: Arc<AtomicU64>,
 ) {
+    let socket = owned.borrow().path().to_owned();
     let list = bridge_link::list_beside(&socket);
     let mut has_failed = false;
     loop {
         tokio::time::sleep(RUNTIME_FILES_CHECK_INTERVAL).await;
         let mut result = Ok(());
         if is_missing(&socket) || socket::is_displaced(&socket) {
-            result = api.serve(&socket).map(|(fresh, new_inode)| {
+            result = api.serve(&socket).map(|(fresh, file)| {
                 info!(path = %socket.display(), "the control socket is gone: recreating it");
                 // Calls that are under way go on.
                 std::mem::replace(&mut serving, fresh).abort();
-                inode.store(new_inode, Ordering::Relaxed);
+                owned.send_replace(file);
             });
         }
         if is_missing(&pid_file) {

@@ -33,6 +33,7 @@ use tracing::warn;
 use weft_api::{Client, routes};
 use weft_attach::docker_client::Docker;
 use weft_linux::system::files;
+use weft_linux::system::socket::OwnedSocket;
 
 use crate::jobs::Jobs;
 use crate::proxy::place::copy_access;
@@ -143,7 +144,7 @@ impl ComposeFolder {
         }
 
         let socket = self.socket();
-        let (listener, _) = files::replace_socket(&socket, &socket.with_extension("new"), Some(0o600))?;
+        let (_, listener) = OwnedSocket::bind_reserved(&socket, 0o600)?;
         tokio::spawn(axum::serve(listener, calls).into_future());
         while copy_access(&docker, &socket).is_ok() {
             sleep(ACCESS_INTERVAL).await;

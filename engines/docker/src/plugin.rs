@@ -8,7 +8,7 @@
 //! there is never a moment without a plugin, and deleting the socket stops it.
 
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -22,6 +22,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
+use futures_util::FutureExt;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
@@ -29,7 +30,8 @@ use weft_api::Client;
 use weft_api::types::LogLevel;
 use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::process::raise_file_limit;
-use weft_linux::system::{executor, files, priority};
+use weft_linux::system::socket::{self, Loss, Occupant, OwnedSocket};
+use weft_linux::system::{executor, priority};
 use weft_process::program::companion;
 use weft_process::supervisor::{FirstStart, Restart, Supervisor};
 use weft_process::{log, scope};
@@ -39,9 +41,8 @@ use weft_settings::{Settings, weave};
 
 use super::names::{Ending, Forwarder};
 use super::plugin_server::{self, Caller};
-use crate::driver::{self, Plugin, PluginResponse, Role, Tenure};
+use crate::driver::{self, Plugin, PluginResponse, Role};
 use crate::jobs::Jobs;
-use crate::proxy::own_socket;
 use crate::{absent_plugin, watch};
 
 /// The configuration of a plugin process.
@@ -110,10 +111,8 @@ async fn serve_docker(
     }
     let for_bridges = (role == Role::Host).then(|| listen(&socket_for_bridges(path))).transpose();
     let for_bridges = for_bridges.with_context(|| format!("cannot make a socket beside {}", path.display()))?;
-    let predecessor = own_socket::listening_process(path);
-    let (listener, inode) =
+    let (socket, listener) =
         listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
-    let tenure = Tenure::begin(path.clone(), inode, predecessor);
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
     if let Err(error) = absent_plugin::remove_all() {
@@ -121,7 +120,7 @@ async fn serve_docker(
     }
     let router = Client::new(&config.router);
     let network = docker_network(weave::is_called_as_weave());
-    let plugin = Plugin::new(router.patient(), role).with_tenure(tenure.clone());
+    let plugin = Plugin::new(router.patient(), role).with_socket(socket.clone());
     let plugin = if role == Role::Host { plugin.with_address_book(&config.state_dir) } else { plugin };
     let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
     // Once-per-host work is left to the host's own plugin.
@@ -135,12 +134,12 @@ async fn serve_docker(
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let serve = |listener, calls: Router<_>| {
-        plugin_server::serve(listener, calls.with_state(Arc::clone(&plugin)), tenure.wait_for_end())
+        plugin_server::serve(listener, calls.with_state(Arc::clone(&plugin)), socket.lost().map(drop))
     };
     let calls = serve(listener, Router::new().fallback(call));
     let for_bridges = async {
         match for_bridges {
-            Some((listener, _)) => serve(listener, Router::new().fallback(call_for_bridges)).await,
+            Some((_, listener)) => serve(listener, Router::new().fallback(call_for_bridges)).await,
             None => Ok(()),
         }
     };
@@ -148,7 +147,7 @@ async fn serve_docker(
         served = async { tokio::try_join!(calls, for_bridges) } => {
             served?;
             info!("the plugin's socket was replaced or deleted: exiting");
-            if path.exists() {
+            if socket.loss() == Some(Loss::Replaced) {
                 Ending::Replaced
             } else {
                 // Docker would complete the call of a plugin that has exited, after the reset has looked for the bridge.
@@ -204,36 +203,22 @@ fn response(answer: PluginResponse) -> Response {
     (status, [(header::CONTENT_TYPE, CONTENT_TYPE)], answer.body).into_response()
 }
 
-/// Replaces the previous plugin's socket with a root-only one; returns it and its inode number.
-fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
-    if fs::symlink_metadata(path).is_ok() && !is_plugin_socket(path) {
-        return Err(own_socket::foreign_file_error(path));
-    }
+/// Replaces the previous plugin's socket with a root-only one.
+fn listen(path: &Path) -> io::Result<(OwnedSocket, UnixListener)> {
     if let Some(folder) = path.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
     }
-    // dockerd takes every *.sock for a plugin.
-    let fresh = path.with_extension(format!("new-{}", std::process::id()));
-    let (listener, file) = files::replace_socket(path, &fresh, Some(0o600))?;
-    // Every release of weft recognizes a socket with the driver's name, so that needs no mark.
-    if !has_drivers_name(path) {
-        own_socket::mark_as_ours(path)?;
+    let occupant = socket::occupant(path);
+    // Every release of weft recognizes a socket with the driver's name.
+    if has_drivers_name(path) && occupant != Occupant::OtherFile {
+        return OwnedSocket::bind_reserved(path, 0o600);
     }
-    Ok((listener, file.ino()))
-}
-
-/// Returns whether a file is the socket of a weft plugin, running or not.
-fn is_plugin_socket(path: &Path) -> bool {
-    let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
-    is_socket && (has_drivers_name(path) || own_socket::is_own(path) || is_left_over(path))
-}
-
-/// Returns whether a socket is in dockerd's plugin directory with no listener, as left by releases that did not mark
-/// it.
-fn is_left_over(path: &Path) -> bool {
-    // The socket may also be in a subdirectory of its own.
+    // Some releases did not mark their socket. It lies in dockerd's plugin directory, or in a subdirectory of its own.
     let mut folders = path.ancestors().skip(1).take(2);
-    folders.any(|folder| folder.ends_with("docker/plugins")) && own_socket::is_abandoned(path)
+    if occupant == Occupant::Abandoned && folders.any(|folder| folder.ends_with("docker/plugins")) {
+        fs::remove_file(path)?;
+    }
+    OwnedSocket::bind(path, 0o600)
 }
 
 fn has_drivers_name(path: &Path) -> bool {
@@ -371,6 +356,8 @@ const SUPERVISOR: Supervisor = Supervisor {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
 
     #[tokio::test]

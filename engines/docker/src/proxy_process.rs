@@ -20,14 +20,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
 use weft_api::types::LogLevel;
-use weft_linux::system::executor;
+use weft_linux::system::{executor, socket};
 use weft_process::program::companion;
 use weft_process::supervisor::{FirstStart, Restart, Supervisor};
 use weft_process::{log, scope};
 use weft_settings::{ProxySettings, Settings};
 
-use crate::proxy::place::{self, LockedSocket};
-use crate::proxy::{CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside};
+use crate::proxy::place::{self, ProxySocket};
+use crate::proxy::{CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, socket_beside};
 use crate::runtime::late::has_pending_containers;
 use crate::setup::{DAEMON_JSON, settings};
 
@@ -43,7 +43,7 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
     let docker = daemon.0.clone();
 
     let is_started_by_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
-    let place = runtime.block_on(async { LockedSocket::take(&socket, &docker, is_started_by_router) })?;
+    let place = runtime.block_on(async { ProxySocket::take(&socket, &docker, is_started_by_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
     let options = create_options(flags)?;
     let proxy = Arc::new(Proxy::new(daemon, Client::new(router).patient(), options));
@@ -63,10 +63,10 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot wait for a signal")?;
         for path in paths {
-            let further = place::listen(&path, &docker)?;
+            let further = ProxySocket::listen(&path, &docker)?;
             let docker = docker.clone();
             info!(at = %path.display(), "serving Docker's API");
-            let serve = Arc::clone(&proxy).serve_at(further, move || place::listen(&path, &docker));
+            let serve = Arc::clone(&proxy).serve_at(further, move || ProxySocket::listen(&path, &docker));
             tokio::spawn(async {
                 if let Err(error) = serve.await {
                     warn!(%error, "no longer serving Docker's API at this address");
@@ -74,7 +74,7 @@ pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result
             });
         }
         let serve = async {
-            Arc::clone(&proxy).serve_at(place, || LockedSocket::take(&socket, &docker, false)).await?;
+            Arc::clone(&proxy).serve_at(place, || ProxySocket::take(&socket, &docker, false)).await?;
             // Each pending call holds a reference to the proxy, and may be a container's terminal.
             while Arc::strong_count(&proxy) > 1 {
                 tokio::time::sleep(DRAIN_POLL).await;
@@ -190,10 +190,7 @@ pub fn check_listeners(settings: &Settings, router: &Path) -> anyhow::Result<()>
                     executor::block_on(Listener::open(address, tls.as_ref()))??;
                 }
             }
-            Endpoint::Unix(path) if path.exists() && !own_socket::is_own(&path) => {
-                return Err(own_socket::foreign_file_error(&path));
-            }
-            Endpoint::Unix(_) => {}
+            Endpoint::Unix(path) => socket::refuse_foreign(&path)?,
         }
     }
     Ok(())

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use weft_attach::docker_client::{Docker, DockerError};
-use weft_docker::driver::{EXIT_TIMEOUT, is_our_driver, remove_docker_network, remove_gateway_bridge};
+use weft_docker::driver::{is_our_driver, remove_docker_network, remove_gateway_bridge};
 use weft_docker::plugin;
-use weft_docker::proxy::own_socket;
 use weft_linux::system::process;
+use weft_linux::system::socket::{self, EXIT_TIMEOUT};
 use weft_settings::weave::uses_weave_names;
 
 /// Removes Docker's network `weft`, which needs the plugin, then stops the plugin, and then removes the gateway bridge.
@@ -21,10 +21,10 @@ pub(super) async fn remove_plugin(
 ) -> anyhow::Result<Vec<String>> {
     if fs::symlink_metadata(socket).is_err() {
         // The socket was deleted, but our record of it remains.
-        let _ = own_socket::remove(socket);
+        let _ = socket::remove(socket);
         return Ok(Vec::new());
     }
-    if !own_socket::is_own(socket) {
+    if !socket::is_own(socket) {
         let socket = socket.display();
         return Ok(vec![format!("{socket} stays: it is not the socket of weft's plugin")]);
     }
@@ -45,15 +45,15 @@ pub(super) async fn remove_plugin(
 
 /// Stops the plugin by deleting its sockets, and waits for its exit. Until then, it maintains the gateway bridge.
 pub(in crate::commands) async fn stop_plugin(socket: &Path, bridge: &str) -> anyhow::Result<()> {
-    let pid = own_socket::listening_process(socket);
+    let pid = socket::listening_process(socket);
     for driver in plugin::drivers(uses_weave_names(bridge)) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
             let _ = fs::remove_file(link);
         }
     }
-    own_socket::remove(socket)?;
-    own_socket::remove(&plugin::socket_for_bridges(socket))?;
+    socket::remove(socket)?;
+    socket::remove(&plugin::socket_for_bridges(socket))?;
     if let Some(pid) = pid {
         let _ = timeout(EXIT_TIMEOUT + plugin::FINISH_TIMEOUT, process::wait_for_exit(pid)).await;
     }

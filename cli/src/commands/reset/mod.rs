@@ -23,7 +23,7 @@ use weft_docker::JOBS_FILE;
 use weft_docker::compose_folder::ComposeFolder;
 use weft_docker::discovery;
 use weft_docker::driver::{ADDRESS_BOOK_FILE, Leases};
-use weft_docker::proxy::{Daemon, own_socket, place, socket_beside};
+use weft_docker::proxy::{Daemon, place, socket_beside};
 use weft_docker::runtime::late;
 use weft_docker::setup::{DAEMON_JSON, users_of_runtime};
 use weft_linux::container::{docker_ports, gateway_bridge};
@@ -33,6 +33,7 @@ use weft_linux::switch::bridge::network_alias_prefix;
 use weft_linux::switch::{bridge_link, docker_bridges, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::{self, try_lock};
+use weft_linux::system::socket;
 use weft_linux::{Netlink, reconcile};
 use weft_process::stop::wait_until_stopped;
 use weft_settings::parse::Ifname;
@@ -146,7 +147,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     Leases::of(client).clear()?;
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
-    let _ = own_socket::remove(client.socket());
+    let _ = socket::remove(client.socket());
     files::remove_if_present(&routes::failure_beside(client.socket()))?;
 
     let lock = lock(&args.state_dir).await?;

@@ -40,7 +40,6 @@ mod released;
 mod reserved_addresses;
 mod restoration;
 mod swarm;
-mod tenure;
 mod turns;
 mod upkeep;
 
@@ -56,6 +55,7 @@ use weft_api::{CallError, Client};
 use weft_attach::calls::hint;
 use weft_attach::docker_client::model::Network;
 use weft_linux::NetlinkError;
+use weft_linux::system::socket::OwnedSocket;
 
 pub use crate::driver_name::{DRIVER, is_our_driver};
 use address_book::BookFile;
@@ -76,7 +76,6 @@ use reserved_addresses::ReservedAddresses;
 pub(crate) use reserved_addresses::addresses_in_use;
 pub(crate) use restoration::Containers;
 pub use swarm::Role;
-pub use tenure::{EXIT_TIMEOUT, Tenure};
 use upkeep::NetworkChecks;
 pub use upkeep::READY;
 pub(crate) use upkeep::{Upkeep, needed};
@@ -278,8 +277,8 @@ impl Plugin {
 
     /// Makes the plugin change the gateway bridge only while no predecessor or successor may do so.
     #[must_use]
-    pub fn with_tenure(mut self, tenure: Tenure) -> Self {
-        self.gateway_bridge.tenure = Some(tenure);
+    pub fn with_socket(mut self, socket: OwnedSocket) -> Self {
+        self.gateway_bridge.socket = Some(socket);
         self
     }
 

@@ -15,12 +15,10 @@
 //! wants the network needs the router, and that reports an error within seconds.
 
 mod create;
-pub mod held_socket;
 pub mod info;
 mod listener;
 mod opening;
 mod options;
-pub mod own_socket;
 pub mod place;
 mod start;
 
@@ -44,11 +42,12 @@ use tracing::{debug, info, warn};
 use weft_api::{CallError, Client, routes};
 use weft_attach::docker_client::{Body, full};
 pub use weft_attach::docker_client::{Daemon, DaemonError};
+use weft_linux::system::socket::Loss;
 
-use held_socket::{HeldSocket, Loss};
 use listener::Stream;
 pub use listener::{Endpoint, Listener, TlsFiles};
 pub use options::{CreateOptions, HostNames};
+use place::ProxySocket;
 
 /// The reason why the proxy failed a request.
 #[derive(Debug, Error)]
@@ -129,19 +128,19 @@ impl Proxy {
     ///
     /// # Errors
     /// Fails if the socket cannot be recreated.
-    pub async fn serve_at<S: AsRef<HeldSocket>, E>(
+    pub async fn serve_at(
         self: Arc<Self>,
-        mut opened: (S, UnixListener),
-        open: impl Fn() -> Result<(S, UnixListener), E>,
-    ) -> Result<(), E> {
+        mut opened: (ProxySocket, UnixListener),
+        open: impl Fn() -> anyhow::Result<(ProxySocket, UnixListener)>,
+    ) -> anyhow::Result<()> {
         loop {
             let (socket, listener) = opened;
-            let path = socket.as_ref().path().display();
+            let path = socket.file.path().display();
             // Established connections continue, so those that wait are accepted first.
             let loss = tokio::select! {
                 biased;
                 () = Arc::clone(&self).serve(Listener::Unix(listener)) => return Ok(()),
-                loss = socket.as_ref().lost() => loss,
+                loss = socket.file.lost() => loss,
             };
             if loss == Loss::Replaced {
                 warn!(socket = %path, "another program has replaced the socket");

@@ -20,20 +20,18 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::UnixListener;
 use weft_linux::system::files::{try_lock, try_lock_shared};
+use weft_linux::system::socket::{self, OwnedSocket};
 
-use super::held_socket::HeldSocket;
-use super::own_socket;
 use crate::files::io_error_context;
 
-/// The proxy's socket together with its lock. Dropping this value deletes the socket and releases the lock.
+/// A socket of the proxy; the main one has the lock. Dropping this value deletes the socket, and then releases the lock.
 #[derive(Debug)]
-pub struct LockedSocket {
-    socket: HeldSocket,
-    // Declared last, so that the lock is released after the socket is deleted.
-    _lock: File,
+pub struct ProxySocket {
+    pub(super) file: OwnedSocket,
+    lock: Option<File>,
 }
 
-impl LockedSocket {
+impl ProxySocket {
     /// Takes the lock and listens on the socket. The socket gets the group and mode of Docker's, so the same users have
     /// access; until Docker's exists, only root does. If this proxy `replaces` one that is running, that one notices,
     /// and ends after its last call.
@@ -73,28 +71,30 @@ impl LockedSocket {
             .and_then(|()| writeln!(lock, "{}", std::process::id()))
             .map_err(io_error_context("write", &path))?;
 
-        let (held, listener) = listen(socket, docker)?;
-        Ok((Self { socket: held, _lock: lock }, listener))
+        let (mut socket, listener) = Self::listen(socket, docker)?;
+        socket.lock = Some(lock);
+        Ok((socket, listener))
+    }
+
+    /// Listens on a socket with the group and mode of Docker's, creating its directory if that is missing.
+    ///
+    /// # Errors
+    /// See [`OwnedSocket::bind`].
+    pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(Self, UnixListener)> {
+        if let Some(dir) = socket.parent() {
+            fs::create_dir_all(dir).map_err(io_error_context("make", dir))?;
+        }
+        let (file, listener) = OwnedSocket::bind(socket, 0o600).map_err(io_error_context("listen on", socket))?;
+        let listening = Self { file, lock: None };
+        copy_access(docker, socket).map_err(io_error_context("open", socket))?;
+        Ok((listening, listener))
     }
 }
 
-impl AsRef<HeldSocket> for LockedSocket {
-    fn as_ref(&self) -> &HeldSocket {
-        &self.socket
+impl Drop for ProxySocket {
+    fn drop(&mut self) {
+        self.file.remove();
     }
-}
-
-/// Listens on a socket with the group and mode of Docker's, creating its directory if that is missing.
-///
-/// # Errors
-/// See [`HeldSocket::bind`].
-pub fn listen(socket: &Path, docker: &Path) -> anyhow::Result<(HeldSocket, UnixListener)> {
-    if let Some(dir) = socket.parent() {
-        fs::create_dir_all(dir).map_err(io_error_context("make", dir))?;
-    }
-    let listening = HeldSocket::bind(socket)?;
-    copy_access(docker, socket).map_err(io_error_context("open", socket))?;
-    Ok(listening)
 }
 
 /// Gives `socket` the group and mode of Docker's socket, or makes it private if Docker's does not exist.
@@ -139,7 +139,7 @@ pub fn stop_proxy(socket: &Path) {
         thread::sleep(STOP_POLL_INTERVAL);
     }
     if lock_path(socket).exists() {
-        let _ = own_socket::remove(socket);
+        let _ = socket::remove(socket);
     }
 }
 
@@ -222,15 +222,15 @@ mod tests {
         let docker = dir.path().join("d.sock");
         let socket = dir.path().join("docker.sock");
         assert!(!is_taken(&socket));
-        let first = LockedSocket::take(&socket, &docker, false).unwrap();
+        let first = ProxySocket::take(&socket, &docker, false).unwrap();
         assert!(is_taken(&socket));
-        let error = LockedSocket::take(&socket, &docker, false).unwrap_err();
+        let error = ProxySocket::take(&socket, &docker, false).unwrap_err();
         assert!(error.to_string().ends_with("already"), "{error}");
         drop(first);
         assert!(!socket.exists());
         // A process that another test has forked shares the lock until it runs its program.
         let deadline = Instant::now() + Duration::from_secs(10);
-        while is_taken(&socket) || LockedSocket::take(&socket, &docker, false).is_err() {
+        while is_taken(&socket) || ProxySocket::take(&socket, &docker, false).is_err() {
             assert!(Instant::now() < deadline, "the lock is not released");
         }
     }
@@ -242,11 +242,11 @@ mod tests {
         let socket = dir.path().join("docker.sock");
         let _daemon = UnixListener::bind(&docker).unwrap();
         fs::set_permissions(&docker, fs::Permissions::from_mode(0o660)).unwrap();
-        let first = LockedSocket::take(&socket, &docker, false).unwrap();
+        let first = ProxySocket::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o660);
         drop(first);
         fs::remove_file(&docker).unwrap();
-        let _place = LockedSocket::take(&socket, &docker, false).unwrap();
+        let _place = ProxySocket::take(&socket, &docker, false).unwrap();
         assert_eq!(fs::metadata(&socket).unwrap().mode() & 0o777, 0o600);
     }
 

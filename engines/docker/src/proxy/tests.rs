@@ -330,7 +330,7 @@ async fn a_deleted_socket_is_recreated_and_open_streams_continue() {
     );
     let open = {
         let path = path.clone();
-        move || HeldSocket::bind(&path)
+        move || ProxySocket::listen(&path, Path::new("/nonexistent"))
     };
     let served = tokio::spawn(Arc::new(proxy).serve_at(open().unwrap(), open));
     let attach = post("/containers/c1/attach", "");

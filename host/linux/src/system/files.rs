@@ -1,6 +1,6 @@
 //! Reading, deleting, replacing and locking files.
 
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -8,7 +8,6 @@ use std::time::SystemTime;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use tokio::net::UnixListener;
 
 /// The size limit of a file with settings, a password, a key or certificates, in bytes.
 pub const MAX_SETTINGS_FILE_SIZE: u64 = 1 << 20;
@@ -36,6 +35,11 @@ pub fn is_on_network_file_system(path: &Path) -> bool {
     // The magic numbers of NFS, CIFS, SMB 2 and Ceph, from `linux/magic.h`.
     const KINDS: [i128; 4] = [0x6969, 0xff53_4d42, 0xfe53_4d42, 0x00c3_6400];
     rustix::fs::statfs(path).is_ok_and(|found| KINDS.contains(&found.f_type.into()))
+}
+
+/// Returns whether an error says that no file is at a path.
+pub fn is_absence(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
 /// Deletes a file, if it exists.
@@ -72,18 +76,6 @@ pub fn replace(
             Durability::Synced => file.sync_all(),
             Durability::Unsynced => Ok(()),
         }
-    })
-}
-
-/// Replaces a unix socket atomically, so that callers always find one. Without a `mode`, the umask decides who may
-/// connect. Returns the listener and the metadata of its file. Call this within a tokio runtime.
-pub fn replace_socket(path: &Path, temporary: &Path, mode: Option<u32>) -> io::Result<(UnixListener, Metadata)> {
-    replace_entry(path, temporary, |temporary| {
-        let listener = UnixListener::bind(temporary)?;
-        if let Some(mode) = mode {
-            fs::set_permissions(temporary, Permissions::from_mode(mode))?;
-        }
-        Ok((listener, fs::symlink_metadata(temporary)?))
     })
 }
 
@@ -151,18 +143,6 @@ mod tests {
         replace(&path, &temporary, 0o600, Durability::Unsynced, |_| Ok(())).unwrap();
         let replaced = fs::metadata(&path).unwrap();
         assert_eq!((replaced.len(), replaced.permissions().mode() & 0o777), (0, 0o600));
-    }
-
-    #[tokio::test]
-    async fn clients_connect_to_the_new_socket_after_a_replacement() {
-        let dir = tempfile::tempdir().unwrap();
-        let [path, temporary] = ["api.sock", "temporary"].map(|name| dir.path().join(name));
-        let _old = replace_socket(&path, &temporary, None).unwrap();
-        let (new, file) = replace_socket(&path, &temporary, Some(0o600)).unwrap();
-        assert_eq!(file.permissions().mode() & 0o777, 0o600);
-        let _caller = std::os::unix::net::UnixStream::connect(&path).unwrap();
-        new.accept().await.unwrap();
-        assert!(!temporary.exists());
     }
 
     #[test]

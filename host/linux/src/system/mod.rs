@@ -4,6 +4,7 @@
 //! * [`capability`], [`priority`], [`allocator`]: this process's privileges, and its use of processors and memory.
 //! * [`executor`]: a thread's tokio runtime; [`interrupt`]: wakes a thread that waits in a system call.
 //! * [`descriptors`]: passes open files to a successor; [`file_lease`]: makes the opener of a file wait.
+//! * [`socket`]: creates, watches and deletes Unix sockets.
 //! * [`busy_resources`]: waits for resources that an exiting router still holds.
 //! * [`sandbox`], [`mounts`]: processes in namespaces of their own, for `weft lab`.
 
@@ -21,4 +22,5 @@ pub(crate) mod neighbour_limits;
 pub mod priority;
 pub mod process;
 pub mod sandbox;
+pub mod socket;
 pub(crate) mod uptime;

@@ -24,10 +24,11 @@ use weft_attach::docker_client::Docker;
 use weft_linux::Netlink;
 use weft_linux::container::gateway_bridge::{BRIDGE, Ipv6Limits, Separation, has_tables, remove_tables};
 use weft_linux::firewall::owners_rules;
+use weft_linux::system::socket::OwnedSocket;
 
 use self::faults::Users;
 use self::plan::{Maker, Plan};
-use super::{PluginError, Tenure};
+use super::PluginError;
 
 /// The time that Docker may take from the end of `Join` to putting the container on the bridge.
 const JOIN_DURATION: Duration = Duration::from_secs(2);
@@ -49,7 +50,7 @@ pub(super) struct GatewayBridge {
     /// The history, which is locked while the bridge is replaced.
     history: Mutex<History>,
     check_requested: Notify,
-    pub(super) tenure: Option<Tenure>,
+    pub(super) socket: Option<OwnedSocket>,
 }
 
 /// The events that hold up a replacement of the bridge.
@@ -180,8 +181,8 @@ impl GatewayBridge {
         if !plan.is_due() || is_used().await? {
             return Ok(());
         }
-        if let Some(tenure) = &self.tenure {
-            tenure.wait_for_predecessor().await;
+        if let Some(socket) = &self.socket {
+            socket.wait_for_predecessor().await;
         }
         let mut history = self.history.lock().await;
         if let Some((_, why)) =
@@ -193,7 +194,7 @@ impl GatewayBridge {
             sleep_until(joined + JOIN_DURATION).await;
         }
         let plan = self.read_plan(docker).await?;
-        if plan.is_due() && !is_used().await? && self.tenure.as_ref().is_none_or(Tenure::is_current) {
+        if plan.is_due() && !is_used().await? && self.socket.as_ref().and_then(OwnedSocket::loss).is_none() {
             let created = creation::carry_out(docker, plan).await;
             created.inspect_err(|error| history.last_failure = Some((Instant::now(), error.to_string())))?;
             self.read_plan(docker).await?;
