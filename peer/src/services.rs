@@ -136,7 +136,7 @@ impl Services {
         // Each subnet of a published service needs an ingress address.
         let mut subnets = BTreeSet::new();
         for service in self.published.iter() {
-            if service.options().publish_local {
+            if service.spec().publish_local {
                 self.local_ports.extend(service.published_ports().map(|port| (port.protocol.number(), port.port)));
             }
             let floating = service.publication().and_then(|publication| publication.address);

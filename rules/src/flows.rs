@@ -170,7 +170,7 @@ impl HostFlows {
             if own.contains(&flow.original_destination.ip()) {
                 if let Some((entry, port)) = published_port(flow, &published) {
                     let PublishedService { service, ingress, .. } = entry;
-                    let keeps_source = service.options().publish_local
+                    let keeps_source = service.spec().publish_local
                         && !entry.translated_clients().any(|clients| clients.contains(flow.client));
                     let source = if keeps_source { flow.client } else { ingress.addr() };
                     return flow.translated_source != source
@@ -377,7 +377,7 @@ mod tests {
         Arc::make_mut(&mut host.services.reachable.first_mut()[0]).port = Some("weftpl0".into());
         let publishing = host.services.host.as_mut().unwrap();
         let mut spec = publishing.services[0].spec().clone();
-        spec.options.publish_local = true;
+        spec.publish_local = true;
         publishing.services = vec![Arc::new(Service::new(spec).unwrap())];
         publishing.docker_subnets = vec!["172.17.0.0/16".parse().unwrap()];
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{Balance, DRAINED, Port, Publication, Service, ServiceStatus};
+use weft_api::service::{Balance, DRAINED, Port, Publication, ServiceSpec, ServiceStatus};
 use weft_attach::health_override::set_health;
 use weft_rules::manifest::Manifest;
 use weft_rules::service::{check_clients, parse_address, parse_clients};
@@ -99,7 +99,7 @@ pub struct AddServiceArgs {
 pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> CommandResult {
     match command {
         ServiceCommand::Add(args) => {
-            let mut service = Service::new(args.name, args.ports, labels(args.labels)?);
+            let mut service = ServiceSpec::new(args.name, args.ports, labels(args.labels)?);
             service.addresses = args.addresses;
             service.publish = if args.publish.is_empty() {
                 None
@@ -115,10 +115,10 @@ pub(super) async fn run(caller: &mut Caller, command: ServiceCommand) -> Command
                 if let Err(advice) = check_clients(clients) {
                     caller.output.note(&format!("{clients} admits all of {}: {advice}", clients.subnet()));
                 }
-                service.options.publish_from.push(clients.subnet());
+                service.publish_from.push(clients.subnet());
             }
-            service.options.publish_local = args.publish_local;
-            service.options.balance = args.balance;
+            service.publish_local = args.publish_local;
+            service.balance = args.balance;
             caller.announce_manifests(vec![Manifest::Service(service.clone()).to_json()], false).await?;
             let added = caller.client.apply_service(&service).await?;
             MissedHosts::note(caller, "services").await;
@@ -185,7 +185,6 @@ fn table(services: &[ServiceStatus]) -> Table {
 
 fn row(status: &ServiceStatus) -> Vec<String> {
     let service = &status.service;
-    let options = &service.options;
     let addresses = service.addresses.iter().map(|cidr| cidr.addr());
     let labels = service.labels.iter().map(|(k, v)| format!("{k}={v}"));
     let containers = count(status.backend_count(), "container");
@@ -196,11 +195,11 @@ fn row(status: &ServiceStatus) -> Vec<String> {
             (None, _) if publish.hosts.is_empty() => "every host".to_owned(),
             (None, _) => publish.hosts.join(","),
         };
-        let clients = match options.publish_from.as_slice() {
+        let clients = match service.publish_from.as_slice() {
             [] => String::new(),
             subnets => format!(" for {}", joined(subnets, ",")),
         };
-        let mode = if options.publish_local { ", to local backends" } else { "" };
+        let mode = if service.publish_local { ", to local backends" } else { "" };
         format!("published as {} on {place}{clients}{mode}", joined(&publish.ports, " "))
     });
     let mut row = vec![
@@ -217,8 +216,8 @@ fn row(status: &ServiceStatus) -> Vec<String> {
     } else if status.declared {
         remarks.push("declared".to_owned());
     }
-    if !options.balance.is_random() {
-        remarks.push(format!("balance {}", options.balance));
+    if !service.balance.is_random() {
+        remarks.push(format!("balance {}", service.balance));
     }
     if !remarks.is_empty() {
         row.push(remarks.join(", "));

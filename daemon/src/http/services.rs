@@ -38,7 +38,7 @@ pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>,
     daemon.examine(view, ServiceView::describe_all).await
 }
 
-async fn apply(State(daemon): State<Handle>, Body(request): Body<api::Service>) -> Reply<Json<api::ServiceStatus>> {
+async fn apply(State(daemon): State<Handle>, Body(request): Body<api::ServiceSpec>) -> Reply<Json<api::ServiceStatus>> {
     check(&request).map_err(Failure::bad)?;
     let name = request.name.clone();
     manifests::apply_one(&daemon, Manifest::Service(request)).await?;

@@ -34,7 +34,7 @@ use weft_api::gateway::Gateways;
 use weft_api::monitoring::{ContainerTraffic, Event};
 use weft_api::policy::{NAMESPACE_LABEL, Policies, Source};
 use weft_api::roster::{HostRole, ListedHost};
-use weft_api::service::{Options, ServiceStatus};
+use weft_api::service::ServiceStatus;
 use weft_api::{Report, routes};
 use weft_peer::Failure;
 use weft_wire::PeerName;
@@ -127,7 +127,7 @@ impl Overview {
             container.port = None;
         }
         for status in &mut services {
-            status.service.options = Options::default();
+            status.service = status.service.without_options();
         }
         let policies = policies.policies.into_iter().map(|policy| PolicySummary {
             name: policy.name,

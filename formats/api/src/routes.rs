@@ -140,7 +140,7 @@ pub const GATEWAY: &str = "/gateways/{gateway}";
 /// `GET`: [`GatewayRoutes`], possibly empty.
 pub const GATEWAY_ROUTES: &str = "/routes/{container}";
 /// `GET`: [`Services`].
-/// `PUT` with [`Service`]: [`ServiceStatus`].
+/// `PUT` with [`ServiceSpec`]: [`ServiceStatus`].
 pub const SERVICES: &str = "/services";
 /// `DELETE`: 204.
 pub const SERVICE: &str = "/services/{service}";

@@ -41,13 +41,19 @@ pub const PROJECT_LABEL: &str = "weft.service.project";
 /// A service, as applied and as stored on all hosts.
 ///
 /// Invariant: the JSON keeps the order of its keys, since hosts sign and compare it as text.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
-pub struct Service {
-    /// The service's options, whose keys JSON has beside the others.
-    #[serde(flatten)]
-    pub options: Options,
+pub struct ServiceSpec {
+    /// The client subnets that may connect to the service's published ports; empty for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub publish_from: Vec<Cidr>,
+    /// True if published ports lead only to backends on the same host, which then see the client's address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publish_local: bool,
+    /// The method by which the backend of a new connection is chosen.
+    #[serde(default, skip_serializing_if = "Balance::is_random")]
+    pub balance: Balance,
     /// The service's name in the network's domain: 1 to 63 lower-case letters, digits and hyphens.
     pub name: String,
     /// The service's ports; at least one.
@@ -63,10 +69,16 @@ pub struct Service {
     pub publish: Option<Publication>,
 }
 
-impl Service {
+impl ServiceSpec {
     /// Creates a service without addresses, published ports or options.
     pub fn new(name: String, ports: Vec<Port>, labels: BTreeMap<String, String>) -> Self {
-        Self { options: Options::default(), name, ports, labels, addresses: Vec::new(), publish: None }
+        Self { name, ports, labels, ..Self::default() }
+    }
+
+    /// Returns the service with the default way of balancing, and without limits on its published ports.
+    #[must_use]
+    pub fn without_options(&self) -> Self {
+        Self { publish_from: Vec::new(), publish_local: false, balance: Balance::Random, ..self.clone() }
     }
 }
 
@@ -87,21 +99,6 @@ pub struct Publication {
     /// The interface that gets `address`; `None` for the interface that is in its subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
-}
-
-/// The optional settings of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Options {
-    /// The client subnets that may connect to the service's published ports; empty for all.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub publish_from: Vec<Cidr>,
-    /// True if published ports lead only to backends on the same host, which then see the client's address.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub publish_local: bool,
-    /// The method by which the backend of a new connection is chosen.
-    #[serde(default, skip_serializing_if = "Balance::is_random")]
-    pub balance: Balance,
 }
 
 /// The method by which the backend of a new connection is chosen.
@@ -219,13 +216,13 @@ impl Services {
 
 /// A service and its status, as seen by this host. `PUT /services` returns it.
 ///
-/// JSON has the service's options and `publish` beside the key `service`, not within it.
+/// JSON has `publish_from`, `publish_local`, `balance` and `publish` beside the key `service`, not within it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StatusJson", into = "StatusJson")]
 #[non_exhaustive]
 pub struct ServiceStatus {
     /// The service as it was applied, with the addresses that it was allocated.
-    pub service: Service,
+    pub service: ServiceSpec,
     /// The time at which the service was applied, in Unix seconds.
     pub since: u64,
     /// The addresses of the containers that connections go to.
@@ -240,7 +237,7 @@ pub struct ServiceStatus {
 
 impl ServiceStatus {
     /// Creates the status of a service without backends or faults.
-    pub fn new(service: Service) -> Self {
+    pub fn new(service: ServiceSpec) -> Self {
         Self { service, since: 0, backends: Vec::new(), trouble: Vec::new(), declared: false, carrier: None }
     }
 
@@ -254,9 +251,13 @@ impl ServiceStatus {
 /// A [`ServiceStatus`] as JSON has it.
 #[derive(Serialize, Deserialize)]
 struct StatusJson {
-    #[serde(flatten)]
-    options: Options,
-    service: Service,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    publish_from: Vec<Cidr>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    publish_local: bool,
+    #[serde(default, skip_serializing_if = "Balance::is_random")]
+    balance: Balance,
+    service: ServiceSpec,
     since: u64,
     backends: Vec<IpAddr>,
     trouble: Vec<String>,
@@ -270,17 +271,19 @@ struct StatusJson {
 
 impl From<ServiceStatus> for StatusJson {
     fn from(status: ServiceStatus) -> Self {
-        let ServiceStatus { mut service, since, backends, trouble, declared, carrier } = status;
-        let options = std::mem::take(&mut service.options);
-        let publish = service.publish.take();
-        Self { options, service, since, backends, trouble, declared, publish, carrier }
+        let ServiceStatus { service, since, backends, trouble, declared, carrier } = status;
+        let ServiceSpec { publish_from, publish_local, balance, publish, .. } = service.clone();
+        let service = ServiceSpec { publish: None, ..service.without_options() };
+        Self { publish_from, publish_local, balance, service, since, backends, trouble, declared, publish, carrier }
     }
 }
 
 impl From<StatusJson> for ServiceStatus {
     fn from(json: StatusJson) -> Self {
-        let StatusJson { options, service, since, backends, trouble, declared, publish, carrier } = json;
-        Self { service: Service { options, publish, ..service }, since, backends, trouble, declared, carrier }
+        let StatusJson { publish_from, publish_local, balance, publish, .. } = json;
+        let StatusJson { since, backends, trouble, declared, carrier, .. } = json;
+        let service = ServiceSpec { publish_from, publish_local, balance, publish, ..json.service };
+        Self { service, since, backends, trouble, declared, carrier }
     }
 }
 
@@ -315,14 +318,14 @@ mod tests {
     #[test]
     fn a_service_keeps_the_text_that_hosts_have_signed() {
         for text in [format!("{{{WEB}}}"), format!("{{{OPTIONS},{WEB},{PUBLISH}}}")] {
-            let service: Service = serde_json::from_str(&text).unwrap();
+            let service: ServiceSpec = serde_json::from_str(&text).unwrap();
             assert_eq!(serde_json::to_string(&service).unwrap(), text);
         }
     }
 
     #[test]
     fn a_service_with_an_unknown_key_is_refused() {
-        let error = serde_json::from_str::<Service>(&format!(r#"{{{OPTIONS},{WEB},"publsh":null}}"#)).unwrap_err();
+        let error = serde_json::from_str::<ServiceSpec>(&format!(r#"{{{OPTIONS},{WEB},"publsh":null}}"#)).unwrap_err();
         assert!(error.to_string().contains("unknown field `publsh`"), "{error}");
     }
 
@@ -331,7 +334,7 @@ mod tests {
         let state = r#""since":1,"backends":["10.32.0.1"],"trouble":[],"declared":false"#;
         let text = format!(r#"{{{OPTIONS},"service":{{{WEB}}},{state},{PUBLISH}}}"#);
         let status: ServiceStatus = serde_json::from_str(&text).unwrap();
-        assert!(status.service.options.publish_local && status.service.publish.is_some());
+        assert!(status.service.publish_local && status.service.publish.is_some());
         assert_eq!(serde_json::to_string(&status).unwrap(), text);
     }
 

@@ -149,7 +149,7 @@ impl Plan {
             let Some(old) = before.get(place) else {
                 return existing.contains(&place.0);
             };
-            let [old, new] = [old, new].map(|service| &service.options().publish_from);
+            let [old, new] = [old, new].map(|service| &service.spec().publish_from);
             !old.is_empty() && (new.is_empty() || new.iter().any(|clients| !covers(old, *clients)))
         });
         self.describe_ports(widened, "open to further clients")

@@ -76,7 +76,7 @@ impl Sources<'_> {
         // A gateway's frames, and those of a port in the local mode, have the addresses of machines outside.
         let selectors = &self.derived.selectors;
         let leads_outside =
-            !selectors.gateways.is_empty() || selectors.services.iter().any(|service| service.options().publish_local);
+            !selectors.gateways.is_empty() || selectors.services.iter().any(|service| service.spec().publish_local);
         let joined = self.networks.docker_bridges().map(|bridge| bridge.docker);
         let internal = joined.filter(|bridge| leads_outside && bridge.is_internal && !bridge.keeps_ports_apart);
         desired.filter.set(HostFilter {

@@ -28,7 +28,7 @@ impl Backends {
         };
         let balanced = balance(service, &rules.reachable, &ByHost::default());
         let is_usable = |addr| Ip::of(addr) == gateway.ip();
-        if service.options().publish_local && !balanced.local.into_iter().any(is_usable) {
+        if service.spec().publish_local && !balanced.local.into_iter().any(is_usable) {
             Self::NoneLocal
         } else if rules.is_complete && !balanced.backends.into_iter().any(is_usable) {
             Self::NoneReached

@@ -96,7 +96,7 @@ pub(crate) fn of_gateway(
 /// Chooses a service's addresses: the requested ones, or else one in each subnet of its backends. Without a request, the
 /// service keeps those that it had `before`, as long as they reach the backends.
 pub(crate) fn of_service(
-    spec: &service::Service,
+    spec: &service::ServiceSpec,
     before: &[Cidr],
     selected: &Selected,
 ) -> Result<Vec<ChosenAddress>, Failure> {

@@ -107,7 +107,7 @@ impl PolicyView {
             let Some(&(host, _, ingress)) = entrance else {
                 continue;
             };
-            let is_local = service.options().publish_local;
+            let is_local = service.spec().publish_local;
             let source = if is_local { self.client_address(packet.from, host) } else { ingress };
             for (at, container) in self.all_containers() {
                 if let Some(labels) = &container.labels

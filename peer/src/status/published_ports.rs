@@ -47,8 +47,8 @@ impl Status<'_> {
         let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
         let publishers = ingress.into_iter().filter(|(host, _)| self.mesh.rank(&publication.hosts, *host).is_some());
         // In each group, one source that passes is enough.
-        let groups: Vec<Vec<IpAddr>> = if service.options().publish_local {
-            let admitted = service.options().publish_from.iter().map(|subnet| subnet.addr());
+        let groups: Vec<Vec<IpAddr>> = if service.spec().publish_local {
+            let admitted = service.spec().publish_from.iter().map(|subnet| subnet.addr());
             let clients = admitted.chain(INTERNET_CLIENTS).chain(verdicts.named_addresses());
             vec![clients.filter(|client| service.admits(*client)).collect()]
         } else {

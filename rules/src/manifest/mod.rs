@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_api::Cidr;
 use weft_api::gateway::Gateway;
-use weft_api::service::{Port, Service};
+use weft_api::service::{Port, ServiceSpec};
 
 use crate::policy::{ManifestError, Policy, Rejected};
 
@@ -24,7 +24,7 @@ pub enum Manifest {
     /// A network policy.
     Policy(Policy),
     /// A service.
-    Service(Service),
+    Service(ServiceSpec),
     /// A gateway.
     Gateway(Gateway),
     /// A host, and the namespaces to which its containers are limited.
@@ -99,14 +99,13 @@ impl Manifest {
     }
 }
 
-fn service_spec(service: &Service) -> Value {
-    let options = &service.options;
+fn service_spec(service: &ServiceSpec) -> Value {
     let publish = service.publish.as_ref().map(|publish| {
         without_defaults(json!({
             "ports": ports(&publish.ports),
             "hosts": publish.hosts,
-            "from": options.publish_from,
-            "local": options.publish_local,
+            "from": service.publish_from,
+            "local": service.publish_local,
             "address": publish.address,
             "interface": publish.interface,
         }))
@@ -115,7 +114,7 @@ fn service_spec(service: &Service) -> Value {
         "ports": ports(&service.ports),
         "labels": service.labels,
         "addresses": service.addresses,
-        "balance": (!options.balance.is_random()).then_some(options.balance),
+        "balance": (!service.balance.is_random()).then_some(service.balance),
         "publish": publish,
     }))
 }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde_json::Value;
 use weft_api::gateway::Gateway;
-use weft_api::service::{Options, Publication, Service};
+use weft_api::service::{Publication, ServiceSpec};
 
 use super::{API_VERSION, Manifest, OutsideName};
 use crate::policy::field::{Field, Origin, ReadResult};
@@ -37,25 +37,25 @@ pub(super) fn manifest(document: &Value) -> ReadResult<Manifest> {
 fn service(name: &Field<'_>, spec: &Field<'_>) -> ReadResult<Manifest> {
     let [ports, selector, addresses, balance, publish] =
         spec.fields(["ports", "labels", "addresses", "balance", "publish"])?;
-    let mut service = Service::new(name.text()?.to_owned(), ports.parsed_list()?, labels(&selector)?);
+    let mut service = ServiceSpec::new(name.text()?.to_owned(), ports.parsed_list()?, labels(&selector)?);
     service.addresses = addresses.list(|address| address.parsed(service::parse_address))?;
-    service.options.balance = optional(&balance)?.unwrap_or_default();
-    service.publish = publish.optional(|publish| publication(publish, &mut service.options))?;
+    service.balance = optional(&balance)?.unwrap_or_default();
+    service.publish = publish.optional(|publish| publication(publish, &mut service))?;
     service::check(&service).map_err(|error| {
         if matches!(error, service::ServiceError::Name(_)) { name.error(error) } else { spec.error(error) }
     })?;
     Ok(Manifest::Service(service))
 }
 
-fn publication(publish: &Field<'_>, options: &mut Options) -> ReadResult<Publication> {
+fn publication(publish: &Field<'_>, service: &mut ServiceSpec) -> ReadResult<Publication> {
     let [ports, hosts, from, local, address, interface] =
         publish.fields(["ports", "hosts", "from", "local", "address", "interface"])?;
-    options.publish_from =
+    service.publish_from =
         from.list(|clients| clients.parsed(|text| service::check_clients(service::parse_clients(text)?)))?;
-    if publish.value.get("from").is_some() && options.publish_from.is_empty() {
+    if publish.value.get("from").is_some() && service.publish_from.is_empty() {
         return Err(from.error("it is empty: name the clients, or remove the field to admit all"));
     }
-    options.publish_local = local
+    service.publish_local = local
         .optional(|local| local.value.as_bool().ok_or_else(|| local.expected("true or false")))?
         .unwrap_or_default();
     Ok(Publication {

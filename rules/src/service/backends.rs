@@ -53,7 +53,7 @@ impl ServiceBackends {
     /// Returns the backends of one IP version that a client on this host may get, in ascending order.
     pub(crate) fn for_clients(&self, ip: Ip) -> Vec<IpAddr> {
         let local = of_version(&self.local, ip);
-        if self.service.options().balance == Balance::Local && !local.is_empty() {
+        if self.service.spec().balance == Balance::Local && !local.is_empty() {
             return local;
         }
         of_version(&self.backends, ip)
@@ -61,7 +61,7 @@ impl ServiceBackends {
 
     /// Returns the backends of one IP version that a client of this host's published ports may get, in ascending order.
     pub(crate) fn for_published_ports(&self, ip: Ip) -> Vec<IpAddr> {
-        if self.service.options().publish_local { of_version(&self.local, ip) } else { self.for_clients(ip) }
+        if self.service.spec().publish_local { of_version(&self.local, ip) } else { self.for_clients(ip) }
     }
 }
 

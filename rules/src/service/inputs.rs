@@ -124,7 +124,7 @@ impl Publishing {
     pub fn return_routes(&self, labels: &Labels, addresses: &[IpAddr]) -> BTreeSet<ReturnRoute> {
         let mut routes = BTreeSet::new();
         for PublishedService { service, ingress, .. } in self.published_services() {
-            if !service.options().publish_local {
+            if !service.spec().publish_local {
                 continue;
             }
             for from in service.backends(labels, addresses).filter(|addr| ingress.contains(*addr)) {

@@ -12,7 +12,7 @@ use weft_api::service as api;
 /// Invariant: it has labels and addresses, with at most one address per family, and ports unless it is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    spec: api::Service,
+    spec: api::ServiceSpec,
     /// The project whose containers declare the service, which is empty for containers in none. It is `None` if the
     /// service was added, or only hosts of release 0.5.0 declare it.
     project: Option<String>,
@@ -48,7 +48,7 @@ pub enum ServiceError {
 
 impl Service {
     /// Validates a service's definition, including its addresses.
-    pub fn new(mut spec: api::Service) -> Result<Self, ServiceError> {
+    pub fn new(mut spec: api::ServiceSpec) -> Result<Self, ServiceError> {
         check(&spec)?;
         let ipv4_count = spec.addresses.iter().filter(|cidr| cidr.addr().is_ipv4()).count();
         let ipv6_count = spec.addresses.len() - ipv4_count;
@@ -61,7 +61,7 @@ impl Service {
                 return Err(ServiceError::Family(floating));
             }
         }
-        for subnet in &mut spec.options.publish_from {
+        for subnet in &mut spec.publish_from {
             *subnet = subnet.subnet();
         }
         Ok(Self { spec, project: None })
@@ -85,14 +85,9 @@ impl Service {
         self.spec.name.split_once('.').map_or(&self.spec.name, |(name, _)| name)
     }
 
-    /// Returns the service's options for balancing and publishing.
-    pub fn options(&self) -> &api::Options {
-        &self.spec.options
-    }
-
     /// Returns whether the service's published ports admit a client with this address.
     pub fn admits(&self, client: IpAddr) -> bool {
-        let subnets = &self.spec.options.publish_from;
+        let subnets = &self.spec.publish_from;
         subnets.is_empty() || subnets.iter().any(|subnet| subnet.contains(client))
     }
 
@@ -100,10 +95,9 @@ impl Service {
     /// refuses every connection.
     #[must_use]
     pub fn to_closed(&self) -> Self {
-        let mut closed = self.clone();
+        let mut closed = Self { spec: self.spec.without_options(), project: self.project.clone() };
         closed.spec.ports.clear();
         closed.spec.publish = None;
-        closed.spec.options = api::Options::default();
         closed
     }
 
@@ -139,7 +133,7 @@ impl Service {
     }
 
     /// Returns the service's full specification.
-    pub fn spec(&self) -> &api::Service {
+    pub fn spec(&self) -> &api::ServiceSpec {
         &self.spec
     }
 
@@ -159,7 +153,7 @@ impl Service {
 }
 
 /// Validates everything except the addresses, which may not be allocated yet.
-pub fn check(spec: &api::Service) -> Result<(), ServiceError> {
+pub fn check(spec: &api::ServiceSpec) -> Result<(), ServiceError> {
     if !is_name(&spec.name) {
         return Err(ServiceError::Name(spec.name.clone()));
     }
@@ -214,7 +208,7 @@ fn check_ports(ports: &[api::Port]) -> Result<(), ServiceError> {
 }
 
 /// Returns the service's port that a published port leads to.
-fn service_port<'a>(published: &api::Port, spec: &'a api::Service) -> Option<&'a api::Port> {
+fn service_port<'a>(published: &api::Port, spec: &'a api::ServiceSpec) -> Option<&'a api::Port> {
     spec.ports.iter().find(|own| (own.protocol, own.port) == (published.protocol, published.target))
 }
 

@@ -237,7 +237,7 @@ impl CompiledService {
 fn chain(service: &Service, ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
     let mut rules = Vec::new();
     if !backends.is_empty() {
-        let backend = choice::backend(service.options().balance, ip, backends);
+        let backend = choice::backend(service.spec().balance, ip, backends);
         for port in ports {
             rules.push(match_protocol(port).eq(Field::Dport, port.port).dnat(ip, backend.clone(), port.target));
         }
@@ -272,7 +272,7 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
             arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
 
             let to_backend = translated.clone().in_subnet(Field::Daddr, subnet);
-            if service.options().publish_local {
+            if service.spec().publish_local {
                 for clients in published.translated_clients() {
                     leave.push(to_backend.clone().in_subnet(Field::Saddr, clients).snat(ingress.addr()));
                 }
@@ -317,7 +317,7 @@ fn match_published_address(
 /// Builds the chain that passes the clients which a service admits on to the chain `published`. All other clients reach
 /// the host's own port.
 fn admit(service: &Service, ip: Ip, published: Name) -> Chain {
-    let subnets = &service.options().publish_from;
+    let subnets = &service.spec().publish_from;
     let mut clients: Vec<Rule> = subnets
         .iter()
         .filter(|subnet| Ip::of(subnet.addr()) == ip)

@@ -60,11 +60,11 @@ impl OutsideTrace<'_> {
         let all = self.client.services().await?;
         let entrance = self.entrance(&all, &to.target, protocol, *number).await?;
         let Entrance { host, service: status, port } = &entrance;
-        let name = &status.service.name;
-        let options = &status.service.options;
+        let service = &status.service;
+        let name = &service.name;
         self.steps.pass(host, format!("port {number}/{protocol} is published for the service {name}; routes and firewalls on the way from {} are not tried", self.from));
-        if !options.publish_from.is_empty() && !options.publish_from.iter().any(|subnet| subnet.contains(self.from)) {
-            let admitted = joined(&options.publish_from, ", ");
+        if !service.publish_from.is_empty() && !service.publish_from.iter().any(|subnet| subnet.contains(self.from)) {
+            let admitted = joined(&service.publish_from, ", ");
             return blocked(host, format!("{} is not admitted: --publish-from has only {admitted}", self.from));
         }
 
@@ -73,7 +73,7 @@ impl OutsideTrace<'_> {
             self.names.backends(status, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
         let mut backends: Vec<IpAddr> =
             backends.iter().copied().filter(|backend| backend.is_ipv4() == source.is_ipv4()).collect();
-        if options.publish_local {
+        if service.publish_local {
             backends = self.on_host(backends, host).await?;
         }
         if backends.is_empty() {
@@ -226,7 +226,7 @@ impl OutsideTrace<'_> {
                 "it has published no ingress address for this client's IP version: it is down or has a scope, or `weft status` there says why",
             );
         };
-        Ok(if service.options.publish_local { self.from } else { *ingress })
+        Ok(if service.publish_local { self.from } else { *ingress })
     }
 
     /// Checks that no policy has `denied` the client, and that the server is reachable and listens.

@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client, NO_BODY};
-use crate::service::{HealthSet, Service, ServiceStatus, Services, SetHealth};
+use crate::service::{HealthSet, ServiceSpec, ServiceStatus, Services, SetHealth};
 use crate::{ContainerId, routes};
 
 impl Client {
@@ -13,7 +13,7 @@ impl Client {
     }
 
     /// Creates or replaces a service on all hosts. Waits indefinitely for an address.
-    pub async fn apply_service(&self, service: &Service) -> Called<ServiceStatus> {
+    pub async fn apply_service(&self, service: &ServiceSpec) -> Called<ServiceStatus> {
         self.fetch_from_peers(Method::PUT, routes::SERVICES, service).await
     }
 

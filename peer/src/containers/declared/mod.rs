@@ -346,8 +346,8 @@ impl DeclaredServices {
             .collect();
         if definitions.iter().any(|(_, other)| other.ports != chosen.ports) {
             *problem = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", labels.get(PORTS_LABEL)?));
-        } else if definitions.iter().any(|(_, other)| other.options != chosen.options) {
-            *problem = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.options.balance));
+        } else if definitions.iter().any(|(_, other)| other.balance != chosen.balance) {
+            *problem = Some(format!("its containers differ in {BALANCE_LABEL}, and {} counts", chosen.balance));
         }
 
         // All containers of one host publish the same addresses.
@@ -449,13 +449,13 @@ fn addresses_label(listed_name: &str) -> &'static str {
 }
 
 /// Parses the service that these labels declare, without addresses.
-fn definition(name: &str, labels: &Labels) -> Result<api::Service, String> {
+fn definition(name: &str, labels: &Labels) -> Result<api::ServiceSpec, String> {
     let ports = labels.get(PORTS_LABEL).ok_or_else(|| format!("give them {PORTS_LABEL} too, such as 80:8080"))?;
     let selector = Labels::from([(NAME_LABEL.to_owned(), name.to_owned())]);
-    let mut service = api::Service::new(name.to_owned(), parse_list(ports)?, selector);
+    let mut service = api::ServiceSpec::new(name.to_owned(), parse_list(ports)?, selector);
     check(&service).map_err(|error| error.to_string())?;
     if let Some(balance) = labels.get(BALANCE_LABEL).filter(|balance| !balance.is_empty()) {
-        service.options.balance = balance.parse().map_err(|error| format!("{BALANCE_LABEL}: {error}"))?;
+        service.balance = balance.parse().map_err(|error| format!("{BALANCE_LABEL}: {error}"))?;
     }
     Ok(service)
 }
