@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_api::interface::InterfaceOptions;
 use weft_api::project::DockerBridge;
 use weft_dns::NameTable;
 use weft_ipam::{SavedPool, Subnet};
@@ -255,19 +256,26 @@ pub struct AttachmentState {
     pub network: String,
     /// The addresses with which the container was attached.
     pub addresses: Vec<IpAddr>,
-    /// True if the container's multicast is routed into this network.
-    pub multicast: bool,
-    /// True if the container has DNS names and a route to the resolver.
-    pub dns: bool,
-    /// Rate limit in bits per second, for each direction.
+    /// The options of the interface.
+    #[serde(flatten, with = "SavedOptions")]
+    pub options: InterfaceOptions,
+}
+
+/// The keys that [`InterfaceOptions`] have in the state file.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "InterfaceOptions")]
+struct SavedOptions {
+    #[serde(rename = "multicast")]
+    multicast_route: bool,
+    dns: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bandwidth: Option<u64>,
+    bandwidth: Option<u64>,
 }
 
 impl AttachmentState {
     /// Returns whether all options have their defaults, so that the attachment need not be saved.
     pub fn is_default(&self) -> bool {
-        self.network == default_network() && self.multicast && self.dns && self.bandwidth.is_none()
+        self.network == default_network() && self.options == InterfaceOptions::default()
     }
 }
 

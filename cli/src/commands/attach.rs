@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
 use serde_json::json;
 use weft_api::codes::Code;
+use weft_api::interface::InterfaceOptions;
 use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
 use weft_attach::detach::detach;
@@ -222,12 +223,14 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult 
     }
     let options = AttachOptions {
         name: args.name,
-        multicast_route: !args.no_multicast_route,
-        dns: !args.without_dns,
+        interface: InterfaceOptions {
+            multicast_route: !args.no_multicast_route,
+            dns: !args.without_dns,
+            bandwidth: args.bandwidth,
+        },
         timeout: args.timeout,
         network: args.network,
         labels: labels(args.labels)?,
-        bandwidth: args.bandwidth,
         ..AttachOptions::default()
     };
     let (addresses, target) = operands(args.operands)?;
@@ -254,7 +257,7 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult 
                 caller.output.note("the container's /etc/hosts is mounted by the user, so it is left unchanged");
             }
         }
-        if options.dns && uses_weft_resolver(&client, name).await == Some(false) {
+        if options.interface.dns && uses_weft_resolver(&client, name).await == Some(false) {
             caller.output.note(&format!(
                 "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run --net weft …` instead, or with `$(weft env --dns-args)`"
             ));

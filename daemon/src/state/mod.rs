@@ -58,6 +58,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use rand_core::SeedableRng;
+    use weft_api::interface::InterfaceOptions;
     use weft_peer::state::{AttachmentState, KnownHosts};
     use weft_router::Identity;
 
@@ -82,9 +83,7 @@ mod tests {
         let attachment = AttachmentState {
             network: "name:blue".to_owned(),
             addresses: vec!["10.50.0.1".parse().unwrap()],
-            multicast: true,
-            dns: false,
-            bandwidth: Some(8000),
+            options: InterfaceOptions { multicast_route: true, dns: false, bandwidth: Some(8000) },
         };
         state.attachments.insert("c2".to_owned(), vec![attachment]);
         state.suspended_names.push(NameState {

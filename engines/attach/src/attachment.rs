@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_api::endpoint::{self, Attach, Attached};
+use weft_api::interface::InterfaceOptions;
 use weft_api::policy::selectable;
 use weft_api::{CallError, Cidr, Client, ContainerId, restart};
 use weft_linux::container::attach::{AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView};
@@ -35,12 +36,8 @@ pub struct InterfaceRequest<'a> {
     pub ifname: String,
     /// The MAC address if the interface has to be created; `None` chooses a random one.
     pub mac: Option<MacAddr>,
-    /// True if the container gets a multicast route through the interface.
-    pub multicast_route: bool,
-    /// True if the container gets a route to the resolver.
-    pub dns: bool,
-    /// The rate limit in bits per second; `None` takes it from the container's label `weft.bandwidth`.
-    pub bandwidth: Option<u64>,
+    /// The options of the interface.
+    pub options: InterfaceOptions,
     /// True if the bridge may send the container's frames back to the container (hairpin mode).
     pub hairpin: bool,
 }
@@ -75,8 +72,8 @@ impl<'a> Attachment<'a> {
             Some(view) => endpoint::Interface::new(view.mac, port, addresses_of(view).map(Cidr::addr).collect()),
             None => endpoint::Interface::new(wanted.mac.map_or_else(random_mac, Ok)?, port, Vec::new()),
         };
-        if wanted.bandwidth.is_none() && interface.addresses.is_empty() {
-            wanted.bandwidth = bandwidth_by_label(request.labels.engine.as_ref())?;
+        if wanted.options.bandwidth.is_none() && interface.addresses.is_empty() {
+            wanted.options.bandwidth = bandwidth_by_label(request.labels.engine.as_ref())?;
         }
 
         request.interface = Some(interface.clone());
@@ -162,9 +159,8 @@ impl<'a> Attachment<'a> {
             addresses: self.attached.addresses.clone(),
             mtu: network.mtu.into(),
             trains: !network.fast,
-            multicast_route: self.wanted.multicast_route,
-            dns: if self.wanted.dns { network.dns } else { None },
-            bandwidth: self.wanted.bandwidth,
+            options: self.wanted.options,
+            resolver: network.dns,
             routes,
             // The router recognises by this alias that the container still has an interface.
             alias: self.wanted.container.to_string(),

@@ -42,6 +42,7 @@ use std::time::Duration;
 
 use weft_api::endpoint::Names;
 pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
+use weft_api::interface::InterfaceOptions;
 use weft_api::policy::{SetLabels, is_health_only};
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::Network;
@@ -70,18 +71,14 @@ pub struct AttachOptions {
     pub name: Option<String>,
     /// True if the container's Docker names are registered when `name` is `None`.
     pub own_names: bool,
-    /// True if the container gets a multicast route through its weft interface.
-    pub multicast_route: bool,
-    /// True if the container gets DNS names and a route to the resolver.
-    pub dns: bool,
+    /// The options of the interface.
+    pub interface: InterfaceOptions,
     /// The longest wait for addresses; `None` waits until the caller gives up.
     pub timeout: Option<Duration>,
     /// The network to attach the container to.
     pub network: NetworkKey,
     /// Labels for policies to select on, in addition to Docker's. If empty, the labels stay unchanged.
     pub labels: BTreeMap<String, String>,
-    /// The rate limit in bits per second, for each direction; `None` takes it from the label `weft.bandwidth`.
-    pub bandwidth: Option<u64>,
 }
 
 impl Default for AttachOptions {
@@ -89,12 +86,10 @@ impl Default for AttachOptions {
         Self {
             name: None,
             own_names: true,
-            multicast_route: true,
-            dns: true,
+            interface: InterfaceOptions::default(),
             timeout: None,
             network: NetworkKey::Default,
             labels: BTreeMap::new(),
-            bandwidth: None,
         }
     }
 }
@@ -187,7 +182,7 @@ pub async fn attach_found(
     }
 
     if let Some(name) = &options.name
-        && options.dns
+        && options.interface.dns
         && network.domain.is_none()
     {
         return Err(AttachError::NoDns(name.clone()));
@@ -209,9 +204,7 @@ pub async fn attach_found(
         ns,
         ifname: ifname(&options.network),
         mac: None,
-        multicast_route: options.multicast_route,
-        dns: options.dns,
-        bandwidth: options.bandwidth,
+        options: options.interface,
         hairpin: false,
     };
     let policies_before = if options.labels.is_empty() {
@@ -261,7 +254,7 @@ async fn label_plugin_container(
 }
 
 fn wanted_names(container: &Container, options: &AttachOptions, network: &Network) -> Names {
-    if !options.dns {
+    if !options.interface.dns {
         return Names::Unchanged;
     }
     let Some(domain) = &network.domain else {
@@ -308,9 +301,7 @@ fn restart_settings(addresses: &[Cidr], options: &AttachOptions) -> restart::Att
     restart::Attachment {
         addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         network: options.network.clone(),
-        multicast_route: options.multicast_route,
-        dns: options.dns,
-        bandwidth: options.bandwidth,
+        options: options.interface,
     }
 }
 

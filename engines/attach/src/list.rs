@@ -165,6 +165,8 @@ async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<ListedInt
 
 #[cfg(test)]
 mod tests {
+    use weft_api::interface::InterfaceOptions;
+
     use super::*;
     use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host};
     use crate::{AttachOptions, attach};
@@ -176,7 +178,8 @@ mod tests {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
             let unattached = container();
-            let options = AttachOptions { name: None, multicast_route: false, dns: false, ..AttachOptions::default() };
+            let interface = InterfaceOptions { multicast_route: false, dns: false, bandwidth: None };
+            let options = AttachOptions { name: None, interface, ..AttachOptions::default() };
             let done = attach(&router.client, target, &[], &options).await;
             let addresses = done.unwrap().addresses;
             let exposed = vec![cidr("10.32.0.200/16")];

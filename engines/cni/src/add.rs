@@ -6,6 +6,7 @@ use std::path::Path;
 use tokio::time::timeout;
 use weft_api::cni::CniSettings;
 use weft_api::endpoint::{Attach, Attached, Names};
+use weft_api::interface::InterfaceOptions;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client};
 use weft_attach::{AttachError, Attachment, InterfaceRequest, addresses_of, obtain};
@@ -48,9 +49,7 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
         ns: &ns,
         ifname: call.ifname.clone(),
         mac: mac.transpose().map_err(Failure::config)?,
-        multicast_route: false,
-        dns: true,
-        bandwidth: None,
+        options: InterfaceOptions { multicast_route: false, ..InterfaceOptions::default() },
         hairpin: config.services || config.hairpin || !config.ports.is_empty(),
     };
 

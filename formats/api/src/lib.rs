@@ -9,6 +9,7 @@
 //! | [`survey`], [`directory`] | the status and the containers of all hosts |
 //! | [`paths`], [`inspection`] | the network paths to a host, and probes of a container |
 //! | [`endpoint`], [`restart`] | the records of local containers, and the state restored when they restart |
+//! | [`interface`] | the options of a container's interface |
 //! | [`policy`], [`docker_ports`] | network policies, and the ports that Docker publishes |
 //! | [`gateway`], [`service`] | gateways and services |
 //! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
@@ -39,6 +40,7 @@ pub mod gateway;
 pub mod gateway_bridge;
 pub mod home;
 pub mod inspection;
+pub mod interface;
 pub mod manifest;
 pub mod monitoring;
 pub mod paths;

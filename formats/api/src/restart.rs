@@ -7,8 +7,10 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 use weft_wire::NetworkKey;
 
+use crate::interface::InterfaceOptions;
+
 /// The request `PUT /attachments/{container}`: records the options with which a container was attached with these
-/// addresses. Replaces the previous record for them, except that the bandwidth is kept if none is given.
+/// addresses. Replaces the previous record for them, from which the options [inherit](InterfaceOptions::inherit).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Attachment {
@@ -16,13 +18,9 @@ pub struct Attachment {
     pub addresses: Vec<IpAddr>,
     /// The network that the container is on.
     pub network: NetworkKey,
-    /// True if the container's multicast traffic is routed through this interface.
-    pub multicast_route: bool,
-    /// True if the container has names and a route to the resolver.
-    pub dns: bool,
-    /// Rate limit in bits per second, for each direction.
-    #[serde(default)]
-    pub bandwidth: Option<u64>,
+    /// The options of the interface, whose keys JSON has beside the others.
+    #[serde(flatten)]
+    pub options: InterfaceOptions,
 }
 
 /// The response to `GET /attachments/{container}`: the recorded attachments of a container.
@@ -49,4 +47,19 @@ pub struct SuspendNames {
 pub struct HandOver {
     /// The name of the abstract unix socket on which the new router listens.
     pub socket: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attachment_has_its_options_beside_its_other_keys() {
+        let text =
+            r#"{"addresses":["10.32.0.1"],"network":"default","multicast_route":true,"dns":false,"bandwidth":8000}"#;
+        let attachment: Attachment = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&attachment).unwrap(), text);
+        let error = serde_json::from_str::<Attachment>(&text.replace("bandwidth", "rate")).unwrap_err();
+        assert!(error.to_string().contains("unknown field `rate`"), "{error}");
+    }
 }

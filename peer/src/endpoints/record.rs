@@ -139,21 +139,15 @@ impl Endpoint {
 
     /// Remembers how some addresses were attached, in place of what was remembered for them.
     pub(super) fn remember(&mut self, new: restart::Attachment) {
-        let mut bandwidth = new.bandwidth;
+        let mut options = new.options;
         for other in &mut self.attachments {
             let count = other.addresses.len();
             other.addresses.retain(|addr| !new.addresses.contains(addr));
             if other.addresses.len() != count {
-                bandwidth = bandwidth.or(other.bandwidth);
+                options.inherit(other.options);
             }
         }
-        self.attachments.push(AttachmentState {
-            network: new.network.to_string(),
-            addresses: new.addresses,
-            multicast: new.multicast_route,
-            dns: new.dns,
-            bandwidth,
-        });
+        self.attachments.push(AttachmentState { network: new.network.to_string(), addresses: new.addresses, options });
         self.attachments.retain(|attachment| !attachment.addresses.is_empty() && !attachment.is_default());
     }
 
@@ -164,9 +158,7 @@ impl Endpoint {
             Some(restart::Attachment {
                 addresses: saved.addresses.clone(),
                 network: saved.network.parse().ok()?,
-                multicast_route: saved.multicast,
-                dns: saved.dns,
-                bandwidth: saved.bandwidth,
+                options: saved.options,
             })
         });
         let has_names = !self.names.is_empty() || !self.suspended_names.is_empty();
@@ -209,6 +201,8 @@ pub(super) fn filter_selects(filter: &Filter, name: &NameState) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use weft_api::interface::InterfaceOptions;
+
     use super::*;
 
     fn record(id: &str) -> Endpoint {
@@ -220,9 +214,7 @@ mod tests {
         restart::Attachment {
             addresses: addresses.collect(),
             network: network.clone(),
-            multicast_route: true,
-            dns: true,
-            bandwidth: None,
+            options: InterfaceOptions::default(),
         }
     }
 
@@ -232,18 +224,32 @@ mod tests {
         let blue = NetworkKey::named("blue").unwrap();
         record.remember(attachment(&NetworkKey::Default, &[1]));
         assert!(record.attachments.is_empty());
-        let limited = restart::Attachment { bandwidth: Some(8000), ..attachment(&blue, &[2, 3]) };
+        let mut limited = attachment(&blue, &[2, 3]);
+        limited.options.bandwidth = Some(8000);
         record.remember(limited.clone());
         record.remember(limited.clone());
         assert_eq!(record.at_restart().attachments, [limited]);
-        record.remember(restart::Attachment { multicast_route: false, ..attachment(&blue, &[3]) });
+        let mut without_multicast = attachment(&blue, &[3]);
+        without_multicast.options.multicast_route = false;
+        record.remember(without_multicast);
         let [first, second] = &record.at_restart().attachments[..] else {
             panic!("{:?}", record.attachments);
         };
         assert_eq!(first.addresses, attachment(&blue, &[2]).addresses);
-        assert!(!second.multicast_route && second.bandwidth == Some(8000));
+        assert!(!second.options.multicast_route && second.options.bandwidth == Some(8000));
         record.forget_address(second.addresses[0]);
         assert_eq!(record.at_restart().attachments, std::slice::from_ref(first));
+    }
+
+    #[test]
+    fn an_attachment_is_saved_with_the_keys_that_releases_read() {
+        for limit in ["", r#","bandwidth":8000"#] {
+            let text =
+                format!(r#"{{"network":"default","addresses":["10.32.0.1"],"multicast":false,"dns":true{limit}}}"#);
+            let saved: AttachmentState = serde_json::from_str(&text).unwrap();
+            assert_eq!(serde_json::to_string(&saved).unwrap(), text);
+            serde_json::from_str::<AttachmentState>(&text.replace("true", r#"true,"more":1"#)).unwrap_err();
+        }
     }
 
     #[test]

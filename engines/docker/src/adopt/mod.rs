@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use weft_api::interface::InterfaceOptions;
 use weft_api::{Client, ContainerId};
 use weft_attach::calls::{add_name, remove_names};
 use weft_attach::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, endpoint_names_id};
@@ -159,8 +160,9 @@ async fn adopt_interface(
         return Ok(false);
     };
     let addresses: Vec<_> = addresses_of(&view).map(AddressSpec::Exact).collect();
+    let interface = InterfaceOptions { multicast_route, ..InterfaceOptions::default() };
     let options =
-        AttachOptions { timeout: Some(ADDRESS_TIMEOUT), own_names: false, multicast_route, ..AttachOptions::default() };
+        AttachOptions { timeout: Some(ADDRESS_TIMEOUT), own_names: false, interface, ..AttachOptions::default() };
     let target = Target::Docker(name.to_owned());
     attach_found(router, &target, container, &addresses, &options).await?;
     Ok(true)

@@ -5,6 +5,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use tracing::{debug, warn};
+use weft_api::interface::InterfaceOptions;
 use weft_attach::docker_client::model::ContainerDetails;
 use weft_attach::docker_client::{self, DaemonError};
 use weft_attach::{AttachOptions, Container, Target, attach_found};
@@ -68,9 +69,10 @@ impl Proxy {
         };
         let target = Target::Docker(details.names.name.clone());
         let container = Container { id: details.id, ns: Some(ns), docker: Some(details.names) };
+        let multicast_route = !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE);
         let options = AttachOptions {
             timeout: Some(address_timeout(&self.router.network().await?)),
-            multicast_route: !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE),
+            interface: InterfaceOptions { multicast_route, ..InterfaceOptions::default() },
             network,
             ..AttachOptions::default()
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use weft_api::interface::InterfaceOptions;
 use weft_api::types::Network;
 use weft_api::{CallError, Client, ContainerId};
 use weft_attach::docker_client::{Docker, is_generated_name};
@@ -64,7 +65,7 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
     };
     let options = AttachOptions {
         timeout: Some(address_timeout(&network)),
-        multicast_route: !bundle.keeps_multicast(),
+        interface: InterfaceOptions { multicast_route: !bundle.keeps_multicast(), ..InterfaceOptions::default() },
         network: wanted,
         ..AttachOptions::default()
     };

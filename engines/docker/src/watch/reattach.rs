@@ -43,13 +43,8 @@ fn group_by_options(saved: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>
     for attachment in &saved.attachments {
         let addresses: Vec<Cidr>;
         (addresses, rest) = rest.into_iter().partition(|cidr| attachment.addresses.contains(&cidr.addr()));
-        let options = AttachOptions {
-            network: attachment.network.clone(),
-            multicast_route: attachment.multicast_route,
-            dns: attachment.dns,
-            bandwidth: attachment.bandwidth,
-            ..plain.clone()
-        };
+        let options =
+            AttachOptions { network: attachment.network.clone(), interface: attachment.options, ..plain.clone() };
         groups.push((addresses, options));
     }
     groups.insert(0, (rest, plain));

@@ -30,6 +30,7 @@ use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use tokio::sync::Mutex;
 use tracing::warn;
 use weft_api::Cidr;
+use weft_api::interface::InterfaceOptions;
 use weft_wire::MacAddr;
 use weft_wire::frame::ETHERNET_HEADER;
 
@@ -65,12 +66,10 @@ pub struct AttachSpec {
     /// True to limit super-frames to one train, which is what the router sends in one system call. This avoids a
     /// second, short train for the remainder, but does not help when the kernel forwards the frames.
     pub trains: bool,
-    /// True to route multicast through the interface, unless the container already has a multicast route.
-    pub multicast_route: bool,
-    /// The resolver's address, if the container needs a route to it.
-    pub dns: Option<Ipv4Addr>,
-    /// The rate limit in bits per second, for each direction; `None` leaves it unchanged.
-    pub bandwidth: Option<u64>,
+    /// The options of the interface.
+    pub options: InterfaceOptions,
+    /// The address of the network's resolver, if it has one.
+    pub resolver: Option<Ipv4Addr>,
     /// Additional routes through the interface, as subnet and next hop. They never replace a route that the container
     /// has.
     pub routes: Vec<(Cidr, IpAddr)>,
@@ -78,6 +77,13 @@ pub struct AttachSpec {
     pub alias: String,
     /// True to enable hairpin mode, so that the container's frames can return to it; see [`Netlink::enable_hairpin`].
     pub hairpin: bool,
+}
+
+impl AttachSpec {
+    /// Returns the resolver's address if the container gets a route to it.
+    fn routed_resolver(&self) -> Option<Ipv4Addr> {
+        if self.options.dns { self.resolver } else { None }
+    }
 }
 
 /// The interface that a container has after [`attach`].
@@ -339,7 +345,7 @@ impl Attempt {
         for cidr in &spec.addresses {
             inside.add_address(ifname, *cidr).await?;
         }
-        if let Some(bits) = spec.bandwidth {
+        if let Some(bits) = spec.options.bandwidth {
             host.set_rate_limit(&host_ifname, bits).await?;
             inside.set_rate_limit(ifname, bits).await?;
         }
@@ -370,10 +376,10 @@ impl Attempt {
 
     async fn add_routes(&self, index: u32) -> Result<(), NetlinkError> {
         let inside = &self.namespaces.inside;
-        if self.spec.multicast_route {
+        if self.spec.options.multicast_route {
             inside.add_missing_route(Route::new(multicast_range(), None, index)).await?;
         }
-        if let Some(dns) = self.spec.dns {
+        if let Some(dns) = self.spec.routed_resolver() {
             inside.add_missing_route(Route::new(Cidr::of(dns.into(), 32), None, index)).await?;
         }
         for (subnet, gateway) in &self.spec.routes {

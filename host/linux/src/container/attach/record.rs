@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
+use weft_api::interface::InterfaceOptions;
 use weft_wire::MacAddr;
 
 use super::AttachSpec;
@@ -62,6 +63,11 @@ impl Record {
             }
         }
         Some(record)
+    }
+
+    /// Returns the options with which the interface was attached.
+    pub(crate) fn options(&self) -> InterfaceOptions {
+        InterfaceOptions { multicast_route: self.multicast, dns: self.dns.is_some(), bandwidth: self.rate }
     }
 
     /// Stores the record in an interface's alias. Addresses and routes that do not fit are left out.
@@ -121,14 +127,14 @@ pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Re
     record.mtu = spec.mtu;
     record.addresses.retain(|old| !spec.addresses.iter().any(|new| new.addr() == old.addr()));
     record.addresses.extend(&spec.addresses);
-    record.multicast |= spec.multicast_route;
-    record.dns = spec.dns.or(record.dns);
+    record.multicast |= spec.options.multicast_route;
+    record.dns = spec.routed_resolver().or(record.dns);
     record.hairpin |= spec.hairpin;
-    record.rate = spec.bandwidth.or(record.rate);
+    record.rate = spec.options.bandwidth.or(record.rate);
     record.routes.retain(|route| !spec.routes.contains(route));
     record.routes.extend(&spec.routes);
     record.write(inside, &spec.ifname).await?;
-    let settings = |record: &Record| (record.rate, record.multicast, record.dns, record.hairpin);
+    let settings = |record: &Record| (record.options(), record.dns, record.hairpin);
     Ok(before.as_ref().map(settings) != Some(settings(&record)))
 }
 

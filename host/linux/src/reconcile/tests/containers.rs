@@ -1,5 +1,6 @@
 //! Tests that containers' ports are reported, their interfaces are restored, and their tables of services are written.
 
+use weft_api::interface::InterfaceOptions;
 use weft_rules::{ContainerPort, ServiceRules, Subject};
 
 use super::tables::services;
@@ -122,9 +123,8 @@ fn full_spec() -> AttachSpec {
         addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
         mtu: 1376,
         trains: true,
-        multicast_route: true,
-        dns: Some([169, 254, 67, 83].into()),
-        bandwidth: Some(80_000_000),
+        options: InterfaceOptions { bandwidth: Some(80_000_000), ..InterfaceOptions::default() },
+        resolver: Some([169, 254, 67, 83].into()),
         routes: Vec::new(),
         alias: "netns:c1".to_owned(),
         hairpin: false,
