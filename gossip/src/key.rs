@@ -94,14 +94,8 @@ pub enum Entry {
     Container(String, ContainerEntry),
     /// The peer's status for a gateway for which it may be the active host, with the gateway's name.
     Gateway(String, GatewayEntry),
-    /// The peer's record of a service that container labels declare: the service's name, and the record as JSON.
-    Declared(String, String),
-    /// A network of a Compose project on the peer's host: its name in Docker, and its description as JSON.
-    ProjectNetwork(String, String),
-    /// A Compose service on the peer's host: its name as `PROJECT/SERVICE`, and its description as JSON.
-    ComposeService(String, String),
-    /// A host's claim to a Compose service with data: its key as `NAMESPACE/PROJECT/SERVICE/HOST`, and the claim as JSON.
-    Claim(String, String),
+    /// A record that only its readers understand: its kind, its name, and its content as JSON.
+    Record(RecordKind, String, String),
     /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer, with the number of the peer's request to confirm that
@@ -144,6 +138,21 @@ weft_wire::labelled! {
     }
 }
 
+weft_wire::labelled! {
+    /// The kinds of records. A kind's label is the prefix of its keys.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum RecordKind {
+        /// A service that container labels declare, by its name.
+        Declared = "declared",
+        /// A network of a Compose project on the peer's host, by its name in Docker.
+        ProjectNetwork = "project",
+        /// A Compose service on the peer's host, by `PROJECT/SERVICE`.
+        ComposeService = "compose",
+        /// A host's claim to a Compose service with data, by `NAMESPACE/PROJECT/SERVICE/HOST`.
+        Claim = "claim",
+    }
+}
+
 /// The key of an entry, in parsed form. A peer has at most one entry for each topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
@@ -178,14 +187,8 @@ pub enum Topic {
     Container(String),
     /// The peer's status for the gateway with this name.
     Gateway(String),
-    /// The peer's record of the label-declared service with this name.
-    Declared(String),
-    /// The network of a Compose project that has this name in Docker.
-    ProjectNetwork(String),
-    /// The Compose service that is called `PROJECT/SERVICE`.
-    ComposeService(String),
-    /// The claim to a Compose service with data that has this key.
-    Claim(String),
+    /// The peer's record of this kind and name.
+    Record(RecordKind, String),
     /// One of the peer's ingress addresses.
     Ingress(IpAddr),
     /// An address that has passed to a new container of the peer.
@@ -236,12 +239,9 @@ impl Entry {
             Self::Shared(kind, id, _) => Topic::Shared(*kind, id.clone()),
             Self::Container(id, _) => Topic::Container(id.clone()),
             Self::Gateway(gateway, _) => Topic::Gateway(gateway.clone()),
-            Self::Declared(service, _) => Topic::Declared(service.clone()),
+            Self::Record(kind, name, _) => Topic::Record(*kind, name.clone()),
             Self::Ingress(addr) => Topic::Ingress(*addr),
             Self::Reused(addr, _) => Topic::Reused(*addr),
-            Self::ProjectNetwork(name, _) => Topic::ProjectNetwork(name.clone()),
-            Self::ComposeService(name, _) => Topic::ComposeService(name.clone()),
-            Self::Claim(key, _) => Topic::Claim(key.clone()),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -298,11 +298,8 @@ impl Entry {
             Topic::Shared(kind, id) => Self::Shared(kind, id, Revision::parse(&fields)?),
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
             Topic::Gateway(gateway) => Self::Gateway(gateway, GatewayEntry::parse(&fields)?),
-            Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
+            Topic::Record(kind, name) => Self::Record(kind, name, parse_record(&fields)?),
             Topic::Ingress(addr) => Self::Ingress(addr),
-            Topic::ProjectNetwork(name) => Self::ProjectNetwork(name, parse_record(&fields)?),
-            Topic::ComposeService(name) => Self::ComposeService(name, parse_record(&fields)?),
-            Topic::Claim(key) => Self::Claim(key, parse_record(&fields)?),
             Topic::Reused(addr) => Self::Reused(addr, parsed(&fields, "number")?),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
@@ -327,12 +324,7 @@ impl Entry {
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
             Self::Name { .. } | Self::Network(_) | Self::FastNetwork(_) | Self::Ingress(_) => String::new(),
-            Self::Declared(_, record)
-            | Self::ProjectNetwork(_, record)
-            | Self::ComposeService(_, record)
-            | Self::Claim(_, record) => {
-                format!("record={}", escape(record))
-            }
+            Self::Record(_, _, record) => format!("record={}", escape(record)),
             Self::Mac(_, _, binding) => binding.to_string(),
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
@@ -365,12 +357,9 @@ impl Topic {
             Self::Shared(kind, id) => format!("{}/{}", kind.label(), escape(id)),
             Self::Container(id) => format!("container/{}", escape(id)),
             Self::Gateway(gateway) => format!("carrier/{}", escape(gateway)),
-            Self::Declared(service) => format!("declared/{}", escape(service)),
+            Self::Record(kind, name) => format!("{kind}/{}", escape(name)),
             Self::Ingress(addr) => format!("ingress/{addr}"),
             Self::Reused(addr) => format!("reused/{addr}"),
-            Self::ProjectNetwork(name) => format!("project/{}", escape(name)),
-            Self::ComposeService(name) => format!("compose/{}", escape(name)),
-            Self::Claim(key) => format!("claim/{}", escape(key)),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -405,16 +394,15 @@ impl Topic {
             "trust" => Some(Self::Trust),
             "grant" => rest.parse().ok().map(Self::Grant),
             "carrier" => unescape(rest).map(Self::Gateway),
-            "declared" => unescape(rest).map(Self::Declared),
             "ingress" => rest.parse().ok().map(Self::Ingress),
             "reused" => rest.parse().ok().map(Self::Reused),
-            "project" => unescape(rest).map(Self::ProjectNetwork),
-            "compose" => unescape(rest).map(Self::ComposeService),
-            "claim" => unescape(rest).map(Self::Claim),
-            other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
-                Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
-                None => return Ok(None),
-            },
+            other if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.label() == other) => {
+                unescape(rest).map(|id| Self::Shared(kind, id))
+            }
+            other if let Some(kind) = RecordKind::ALL.into_iter().find(|kind| kind.label() == other) => {
+                unescape(rest).map(|name| Self::Record(kind, name))
+            }
+            _ => return Ok(None),
         };
 
         // Only the canonical spelling is accepted, so that one topic never has two keys.

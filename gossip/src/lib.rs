@@ -47,7 +47,7 @@ pub use capability::Capability;
 pub use counters::Counters;
 pub use engine::{DEBOUNCE, Event, Gossip, TICK};
 pub use handover::HandedGossip;
-pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
+pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, RecordKind, Topic};
 pub use links::Links;
 pub use value::{
     Binding, ContainerEntry, DefaultRange, GatewayEntry, Groups, Link, ParseEntryError, PasswordEntry, PeerInfo,

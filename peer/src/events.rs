@@ -7,7 +7,7 @@ use std::time::Instant;
 use tracing::{debug, error, info, warn};
 use weft_api::Cidr;
 use weft_api::survey::Host;
-use weft_gossip::{Entry, Kind, PeerInfo};
+use weft_gossip::{Entry, Kind, PeerInfo, RecordKind};
 use weft_ipam::{Event as IpamEvent, RequestError, RequestId, RequestOutcome as Allocation};
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
@@ -26,6 +26,7 @@ use crate::mesh::{Event, Key, MeshError};
 use crate::objects::addresses::is_holder;
 use crate::outbox::{Enforce, Save};
 use crate::passwords::RevocationContext;
+use crate::published::RemoteRecords;
 use crate::staging::Committed;
 use crate::survey::{self, Topic};
 use crate::warning::Warning;
@@ -347,7 +348,9 @@ impl Peer {
                 self.trust.set_peer(peer, None, now.instant);
                 self.trust.forget_grant(peer);
                 self.containers.forget(peer);
-                self.homes.forget(peer);
+                for kind in RecordKind::ALL {
+                    self.remote_records(kind).forget(peer);
+                }
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
                 self.services.forget(peer);
@@ -387,6 +390,16 @@ impl Peer {
         }
     }
 
+    /// Returns the table that has the other hosts' records of a kind.
+    fn remote_records(&mut self, kind: RecordKind) -> &mut dyn RemoteRecords {
+        match kind {
+            RecordKind::Declared => &mut self.containers.declared.records.published,
+            RecordKind::ProjectNetwork => &mut self.containers.project_networks.published,
+            RecordKind::ComposeService => &mut self.containers.compose_services.published,
+            RecordKind::Claim => &mut self.homes.published,
+        }
+    }
+
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
@@ -410,17 +423,8 @@ impl Peer {
             }
             Entry::Container(id, entry) => self.containers.set_remote(peer, id, Some(entry)),
             Entry::Gateway(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
-            Entry::Declared(service, record) => {
-                self.containers.declared.records.set_remote(peer, service, Some(&record))
-            }
+            Entry::Record(kind, name, json) => self.remote_records(kind).set(peer, name, Some(&json)),
             Entry::Ingress(addr) => self.services.add_remote_ingress(peer, addr),
-            Entry::ProjectNetwork(name, record) => {
-                self.containers.project_networks.set_remote(peer, name, Some(&record))
-            }
-            Entry::ComposeService(name, record) => {
-                self.containers.compose_services.set_remote(peer, name, Some(&record))
-            }
-            Entry::Claim(key, record) => self.homes.set_remote(peer, key, Some(&record)),
             Entry::Reused(addr, number) => self.derived.confirmations.add(peer, addr, number),
             Entry::WantedLabels(keys) => self.containers.dry_run_labels.set(peer, Some(keys)),
             // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
@@ -448,11 +452,8 @@ impl Peer {
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
             Entry::Gateway(gateway, _) => self.gateways.set_remote(peer, gateway, None),
-            Entry::Declared(service, _) => self.containers.declared.records.set_remote(peer, service, None),
+            Entry::Record(kind, name, _) => self.remote_records(kind).set(peer, name, None),
             Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
-            Entry::ProjectNetwork(name, _) => self.containers.project_networks.set_remote(peer, name, None),
-            Entry::ComposeService(name, _) => self.containers.compose_services.set_remote(peer, name, None),
-            Entry::Claim(key, _) => self.homes.set_remote(peer, key, None),
             Entry::Reused(addr, _) => self.derived.confirmations.remove(peer, addr),
             Entry::WantedLabels(_) => self.containers.dry_run_labels.set(peer, None),
             Entry::Peer(_)

@@ -48,6 +48,7 @@ mod pairing;
 mod passwords;
 mod problems;
 mod project_faults;
+mod published;
 mod remembered_warnings;
 mod review;
 mod scope;

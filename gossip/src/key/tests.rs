@@ -216,7 +216,8 @@ fn entry() -> impl Strategy<Value = Entry> {
                 id,
                 Revision { since, manifest: manifest.map(Into::into), after, signature: None }
             )),
-        ("\\PC{1,40}", "\\PC{0,40}").prop_map(|(service, record)| Entry::Declared(service, record)),
+        (proptest::sample::select(RecordKind::ALL.to_vec()), "\\PC{1,40}", "\\PC{0,40}")
+            .prop_map(|(kind, name, record)| Entry::Record(kind, name, record)),
         any::<IpAddr>().prop_map(Entry::Ingress),
         proptest::collection::btree_set("\\PC{1,9}", 0..4)
             .prop_map(|keys| Entry::WantedLabels(crate::WantedLabels(keys))),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::compose::{ComposeService, State};
 use weft_api::report::Reach;
-use weft_gossip::{Entry, Topic};
+use weft_gossip::RecordKind;
 use weft_wire::PeerName;
 
 use super::project_networks::ProjectNetworks;
@@ -13,18 +13,23 @@ use crate::counted::Counted;
 use crate::homes::Homes;
 use crate::mesh::Mesh;
 use crate::project_faults::{ProjectFault, project_faults};
+use crate::published::{Publishable, Published};
 use crate::warning::{MAX_NAMED, Warning};
 
-/// The most services that count of one host: more than it has containers.
-const MAX_SERVICES: usize = 1024;
 /// The time without a report after which the plugin or its Docker is taken to be silent: three of its intervals.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Publishable for ComposeService {
+    const KIND: RecordKind = RecordKind::ComposeService;
+    /// A host has fewer containers than this.
+    const LIMIT: usize = 1024;
+}
 
 /// The services of all hosts.
 #[derive(Debug, Default)]
 pub(crate) struct ComposeServices {
     /// The services that each host publishes, by `PROJECT/SERVICE`.
-    by_host: BTreeMap<PeerName, BTreeMap<String, ComposeService>>,
+    pub(crate) published: Published<ComposeService>,
     /// This host's services, as its plugin has reported them.
     local: Counted<Vec<ComposeService>>,
     reported_at: Option<Instant>,
@@ -33,7 +38,7 @@ pub(crate) struct ComposeServices {
 impl ComposeServices {
     /// Replaces this host's services.
     pub(crate) fn set_local(&mut self, mut services: Vec<ComposeService>, now: Instant) {
-        services.truncate(MAX_SERVICES);
+        services.truncate(ComposeService::LIMIT);
         self.local.update(services);
         self.reported_at = Some(now);
     }
@@ -67,46 +72,27 @@ impl ComposeServices {
             found.is_closed = homes.closed().any(|copy| copy.is_of(&found.project, &found.service));
             local.insert(format!("{}/{}", found.project, found.service), found);
         }
-        mesh.withdraw_where(|topic| matches!(topic, Topic::ComposeService(name) if !local.contains_key(name)), now);
-        for (name, service) in &local {
-            if let Ok(record) = serde_json::to_string(service) {
-                mesh.publish(Entry::ComposeService(name.clone(), record), now);
-            }
-        }
-        self.by_host.insert(mesh.name(), local);
+        self.published.set_local(local, mesh, now);
     }
 
-    /// Returns the hosts that run a service with data.
-    pub(crate) fn hosts_with_data(&self, project: &str, service: &str) -> Vec<PeerName> {
+    /// Returns the hosts that run a service with data, sorted. `us` is this host.
+    pub(crate) fn hosts_with_data(&self, project: &str, service: &str, us: PeerName) -> Vec<PeerName> {
         let name = format!("{project}/{service}");
-        let copies = self.by_host.iter().filter_map(|(host, services)| Some((*host, services.get(&name)?)));
-        copies.filter(|(_, copy)| copy.has_data && copy.is_running()).map(|(host, _)| host).collect()
-    }
-
-    /// Sets or removes a service that another host publishes as JSON.
-    pub(crate) fn set_remote(&mut self, host: PeerName, name: String, record: Option<&str>) {
-        let services = self.by_host.entry(host).or_default();
-        services.remove(&name);
-        if services.len() < MAX_SERVICES {
-            services.extend(record.and_then(|record| serde_json::from_str(record).ok()).map(|service| (name, service)));
-        }
-    }
-
-    /// Forgets the services of a host that is gone.
-    pub(super) fn forget(&mut self, host: PeerName) {
-        self.by_host.remove(&host);
+        let mut copies: BTreeMap<_, _> = self.published.named(&name).collect();
+        copies.extend(self.published.local().get(&name).map(|own| (us, own)));
+        copies.into_iter().filter(|(_, copy)| copy.has_data && copy.is_running()).map(|(host, _)| host).collect()
     }
 
     /// Returns all services, sorted by project, service and host.
     pub(crate) fn list(&self, mesh: &Mesh) -> Vec<ComposeService> {
         let mut all = Vec::new();
-        for (host, services) in &self.by_host {
-            for mut service in services.values().cloned() {
-                mesh.nickname(*host).clone_into(&mut service.host);
-                service.down = mesh.reach(*host) == Reach::Unreachable;
-                service.scoped = mesh.scopes().of(*host).is_some();
-                all.push(service);
-            }
+        let own = self.published.local().iter().map(|(name, service)| (name, mesh.name(), service));
+        for (_, host, service) in own.chain(self.published.remote()) {
+            let mut service = service.clone();
+            mesh.nickname(host).clone_into(&mut service.host);
+            service.down = mesh.reach(host) == Reach::Unreachable;
+            service.scoped = mesh.scopes().of(host).is_some();
+            all.push(service);
         }
         all.sort_by(|a, b| (&a.project, &a.service, &a.host).cmp(&(&b.project, &b.service, &b.host)));
         all

@@ -172,9 +172,6 @@ impl Containers {
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote.retain(|(host, _), _| *host != peer);
         self.index.outdated.insert(peer);
-        self.declared.records.forget(peer);
-        self.project_networks.forget(peer);
-        self.compose_services.forget(peer);
     }
 
     /// Rebuilds the local containers that have changed, and returns their ids.

@@ -17,7 +17,8 @@ impl Peer {
             u64::from(knows_others),
         ];
         if steps.claims.begin(&inputs) {
-            let hosts_running = |project: &str, service: &str| services.hosts_with_data(project, service);
+            let us = self.mesh.name();
+            let hosts_running = |project: &str, service: &str| services.hosts_with_data(project, service, us);
             self.homes.update(Context { knows_others, hosts_running, mesh: &mut self.mesh }, now);
         }
         if steps.compose_services.begin(&[services.local_changes(), self.homes.changes()]) {

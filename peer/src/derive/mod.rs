@@ -353,7 +353,7 @@ impl Peer {
             self.containers.changes().remote,
             self.containers.changes().stopped,
             self.containers.declared.records.changes(),
-            self.containers.declared.records.remote_changes(),
+            self.containers.declared.records.published.remote_changes(),
             self.cluster.policy_changes(),
             mesh.scopes,
             if self.mesh.macs().owners().is_enforced() { mesh.owners } else { 0 },

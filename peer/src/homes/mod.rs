@@ -23,9 +23,10 @@ use weft_rules::policy::{Labels, namespace};
 use weft_wire::{MacAddr, PeerName};
 
 use self::claim::{Claim, Claims, State, Take};
-use self::records::{MAX_CLAIMS_OF_HOST, Published, Record, ServiceId, Table};
+use self::records::{MAX_CLAIMS_OF_HOST, Record, ServiceId, Table};
 use crate::counted::Counted;
 use crate::mesh::Mesh;
+use crate::published::Published;
 use crate::{Failure, Now};
 
 /// The time for which a new home accepts no connection, so that a rival's claim arrives first, or the former home
@@ -36,7 +37,8 @@ const SETTLING_TIME: Duration = Duration::from_millis(600);
 #[derive(Debug, Default)]
 pub(crate) struct Homes {
     table: Counted<Table>,
-    published: Published,
+    /// The claims that are in gossip. The table keeps them when their publisher is gone.
+    pub(crate) published: Published<Record>,
     /// Docker's last report; `None` before the first.
     report: Counted<Option<CopiesReport>>,
     /// True until the copies have been claimed that an earlier release has served without a claim.
@@ -96,7 +98,7 @@ impl Homes {
 
     /// Counts the changes of all that [`Self::update`] reads here.
     pub(crate) fn input_changes(&self) -> u64 {
-        self.table.changes() + self.report.changes() + self.published.changes() + self.settling.changes()
+        self.table.changes() + self.report.changes() + self.published.remote_changes() + self.settling.changes()
     }
 
     /// Counts the changes of what is saved, and of the copies that get no clients.
@@ -112,16 +114,6 @@ impl Homes {
     pub(crate) fn set_report(&mut self, mut report: CopiesReport) {
         report.copies.truncate(MAX_CLAIMS_OF_HOST);
         self.report.update(Some(report));
-    }
-
-    /// Sets or removes a claim that another peer publishes as JSON.
-    pub(crate) fn set_remote(&mut self, peer: PeerName, key: String, record: Option<&str>) {
-        self.published.set(peer, key, record);
-    }
-
-    /// Forgets what a departed peer published, but not its claims.
-    pub(crate) fn forget(&mut self, peer: PeerName) {
-        self.published.forget(peer);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {

@@ -3,17 +3,17 @@
 //! Every peer keeps all claims. Each host publishes its own, and the lowest peer that has the claim of an absent host
 //! publishes that, for the hosts that were away or join later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use weft_gossip::{Entry, Topic};
+use weft_gossip::RecordKind;
 use weft_wire::PeerName;
 
 use super::claim::{Claim, Claims};
 use crate::Now;
-use crate::counted::Counted;
 use crate::mesh::Mesh;
+use crate::published::{Publishable, Published};
 use crate::time::max_peer_timestamp;
 
 /// The most services that one host can claim: more than it has containers.
@@ -33,7 +33,7 @@ pub(super) struct ServiceId {
 
 /// A claim as it is saved and published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(crate) struct Record {
     #[serde(flatten)]
     id: ServiceId,
     host: PeerName,
@@ -43,36 +43,15 @@ pub(super) struct Record {
 /// The claims to all services.
 pub(super) type Table = BTreeMap<ServiceId, Claims>;
 
-/// The records that other peers publish, by their keys and publishers.
-#[derive(Debug, Default)]
-pub(super) struct Published(Counted<BTreeMap<String, BTreeMap<PeerName, Record>>>);
+impl Publishable for Record {
+    const KIND: RecordKind = RecordKind::Claim;
 
-impl Published {
-    pub(super) fn changes(&self) -> u64 {
-        self.0.changes()
+    fn fits_name(&self, name: &str) -> bool {
+        self.key() == name
     }
+}
 
-    /// Sets or removes the record that a peer publishes. A malformed record is treated as none.
-    pub(super) fn set(&mut self, peer: PeerName, key: String, text: Option<&str>) {
-        let record = text.and_then(|text| serde_json::from_str::<Record>(text).ok());
-        let publishers = self.0.entry(key.clone()).or_default();
-        match record.filter(|record| record.key() == key) {
-            Some(record) => publishers.insert(peer, record),
-            None => publishers.remove(&peer),
-        };
-        if publishers.is_empty() {
-            self.0.remove(&key);
-        }
-    }
-
-    /// Forgets what a departed peer published.
-    pub(super) fn forget(&mut self, peer: PeerName) {
-        self.0.retain(|_, publishers| {
-            publishers.remove(&peer);
-            !publishers.is_empty()
-        });
-    }
-
+impl Published<Record> {
     /// Merges the published claims into the table, and drops those that ended long ago.
     pub(super) fn merge_into(&self, table: &mut Table, mesh: &Mesh, now: Now) {
         let mut counts = BTreeMap::<PeerName, usize>::new();
@@ -80,8 +59,8 @@ impl Published {
             *counts.entry(*host).or_default() += 1;
         }
         let mut total: usize = counts.values().sum();
-        for (peer, record) in self.0.values().flatten() {
-            if !record.may_come_from(*peer, mesh) || record.is_forged(now) {
+        for (_, peer, record) in self.remote() {
+            if !record.may_come_from(peer, mesh) || record.is_forged(now) {
                 continue;
             }
             if !table.get(&record.id).is_some_and(|claims| claims.0.contains_key(&record.host)) {
@@ -102,24 +81,18 @@ impl Published {
     }
 
     /// Publishes this host's claims, and those that no other peer is responsible for.
-    pub(super) fn publish(&self, table: &Table, mesh: &mut Mesh, now: Instant) {
+    pub(super) fn publish(&mut self, table: &Table, mesh: &mut Mesh, now: Instant) {
         let us = mesh.name();
-        let mut keys = BTreeSet::new();
-        for record in records(table) {
-            if (record.host == us || record.may_come_from(us, mesh) && !self.is_left_to_another(&record, mesh))
-                && let Ok(text) = serde_json::to_string(&record)
-            {
-                mesh.publish(Entry::Claim(record.key(), text), now);
-                keys.insert(record.key());
-            }
-        }
-        mesh.withdraw_where(|topic| matches!(topic, Topic::Claim(key) if !keys.contains(key)), now);
+        let published = records(table).filter(|record| {
+            record.host == us || record.may_come_from(us, mesh) && !self.is_left_to_another(record, mesh)
+        });
+        self.set_local(published.map(|record| (record.key(), record)).collect(), mesh, now);
     }
 
     fn is_left_to_another(&self, own: &Record, mesh: &Mesh) -> bool {
-        self.0.get(&own.key()).into_iter().flatten().any(|(peer, theirs)| {
-            let is_responsible = *peer == own.host || *peer < mesh.name();
-            is_responsible && mesh.is_present(*peer) && theirs.may_come_from(*peer, mesh) && theirs.claim >= own.claim
+        self.named(&own.key()).any(|(peer, theirs)| {
+            let is_responsible = peer == own.host || peer < mesh.name();
+            is_responsible && mesh.is_present(peer) && theirs.may_come_from(peer, mesh) && theirs.claim >= own.claim
         })
     }
 }

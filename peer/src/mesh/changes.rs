@@ -89,12 +89,9 @@ impl Mesh {
             | Entry::Container(..)
             | Entry::WantedLabels(_)
             | Entry::Trust(_)
-            | Entry::Declared(..)
+            | Entry::Record(..)
             | Entry::Ingress(_)
             | Entry::Reused(..)
-            | Entry::ProjectNetwork(..)
-            | Entry::ComposeService(..)
-            | Entry::Claim(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -132,12 +129,9 @@ impl Mesh {
             | Entry::Container(..)
             | Entry::WantedLabels(_)
             | Entry::Trust(_)
-            | Entry::Declared(..)
+            | Entry::Record(..)
             | Entry::Ingress(_)
             | Entry::Reused(..)
-            | Entry::ProjectNetwork(..)
-            | Entry::ComposeService(..)
-            | Entry::Claim(..)
             | Entry::Gateway(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

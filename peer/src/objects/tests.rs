@@ -3,6 +3,7 @@
 use serde_json::json;
 use weft_api::compose::ComposeService;
 use weft_api::project::ProjectNetwork;
+use weft_gossip::RecordKind;
 use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 
 use super::*;
@@ -189,15 +190,15 @@ fn rewrite_gossip(recorded: &str) -> BTreeSet<&str> {
                 None => {}
             }
         }
-        if let Entry::ProjectNetwork(_, record) = &entry {
+        if let Entry::Record(RecordKind::ProjectNetwork, _, record) = &entry {
             let network: ProjectNetwork = serde_json::from_str(record).unwrap();
             assert_eq!(serde_json::to_string(&network).unwrap(), *record);
         }
-        if let Entry::ComposeService(_, record) = &entry {
+        if let Entry::Record(RecordKind::ComposeService, _, record) = &entry {
             let service: ComposeService = serde_json::from_str(record).unwrap();
             assert_eq!(serde_json::to_string(&service).unwrap(), *record);
         }
-        if let Entry::Declared(_, record) = &entry {
+        if let Entry::Record(RecordKind::Declared, _, record) = &entry {
             let service: ServiceRecord = serde_json::from_str(record).unwrap();
             assert_eq!(serde_json::to_string(&service).unwrap(), *record);
         }

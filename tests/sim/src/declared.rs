@@ -8,7 +8,7 @@ use weft_api::endpoint::{Owner, Sync};
 use weft_api::policy::SetLabels;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL, SetHealth};
 use weft_api::types::AddName;
-use weft_gossip::{Entry, Kind};
+use weft_gossip::{Entry, Kind, RecordKind};
 use weft_peer::Goal;
 
 use crate::commands::Request;
@@ -181,7 +181,7 @@ fn the_oldest_idle_service_is_evicted_at_the_limit_of_declared_services() {
     for n in 0..512_u64 {
         let record = format!(r#"{{"time":{},"addresses":["10.99.{}.{}/16"]}}"#, time - 1000 + n, n / 200, n % 200 + 1);
         let now = world.clock(1);
-        world.up(1).mesh_mut().publish(Entry::Declared(format!("idle{n}"), record), now);
+        world.up(1).mesh_mut().publish(Entry::Record(RecordKind::Declared, format!("idle{n}"), record), now);
     }
     world.run_effects(1);
     world.run_secs(5);

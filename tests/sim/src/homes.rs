@@ -310,7 +310,7 @@ impl Story {
 #[cfg(test)]
 mod tests {
     use weft_api::home::Role;
-    use weft_gossip::Entry;
+    use weft_gossip::{Entry, RecordKind};
 
     use super::*;
 
@@ -396,7 +396,7 @@ mod tests {
                     continue;
                 }
                 let now = story.world.clock(publisher);
-                let entry = Entry::Claim(format!("default/shop/db/{host}"), record.clone());
+                let entry = Entry::Record(RecordKind::Claim, format!("default/shop/db/{host}"), record.clone());
                 story.world.up(publisher).mesh_mut().publish(entry, now);
                 story.world.run_effects(publisher);
                 story.pass(1000);

@@ -17,12 +17,13 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::report::Reach;
-use weft_gossip::{Entry, Topic};
+use weft_gossip::RecordKind;
 use weft_wire::PeerName;
 
 use crate::Now;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
+use crate::published::{Publishable, Published};
 use crate::state::ServiceRecord;
 
 /// The most service records, and so the most declared services: as many as operators can add.
@@ -35,15 +36,17 @@ const SERVICE_RECORD_RENEWAL_SECONDS: u64 = 3600;
 /// The time in which the first of all peers publishes that a service has ended. All see that at once.
 const FIRST_PEERS_TURN: Duration = Duration::from_secs(30);
 
+impl Publishable for ServiceRecord {
+    const KIND: RecordKind = RecordKind::Declared;
+}
+
 /// The records of this peer, and those that others publish.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     own: Counted<BTreeMap<String, ServiceRecord>>,
-    remote: Counted<BTreeMap<String, BTreeMap<PeerName, ServiceRecord>>>,
+    pub(crate) published: Published<ServiceRecord>,
     /// The services that ran at the last [`Self::update`].
     running: BTreeSet<String>,
-    /// The services whose records this peer publishes.
-    published: BTreeSet<String>,
     /// The services that have just ended, each with the time until which their records are left to another peer.
     left_to_another: BTreeMap<String, Instant>,
 }
@@ -63,11 +66,6 @@ impl Records {
         self.own.changes()
     }
 
-    /// Counts the changes of the records that other peers publish.
-    pub(crate) fn remote_changes(&self) -> u64 {
-        self.remote.changes()
-    }
-
     /// Returns the record of a service, unless that has been removed.
     pub(super) fn get(&self, service: &str) -> Option<&ServiceRecord> {
         self.own.get(service).filter(|record| !record.is_removed)
@@ -81,27 +79,6 @@ impl Records {
     /// Returns the record of a service if the service is down: its containers are stopped, or on hosts that are down.
     pub(crate) fn down(&self, service: &str) -> Option<&ServiceRecord> {
         self.own.get(service).filter(|record| !record.hosts.is_empty() && !self.is_running(service))
-    }
-
-    /// Sets or removes the record that another peer publishes. A malformed record is treated as none.
-    pub(crate) fn set_remote(&mut self, peer: PeerName, service: String, text: Option<&str>) {
-        let record = text.and_then(|text| serde_json::from_str(text).ok());
-        let publishers = self.remote.entry(service.clone()).or_default();
-        match record {
-            Some(record) => publishers.insert(peer, record),
-            None => publishers.remove(&peer),
-        };
-        if publishers.is_empty() {
-            self.remote.remove(&service);
-        }
-    }
-
-    /// Forgets the records that a departed peer published.
-    pub(crate) fn forget(&mut self, peer: PeerName) {
-        self.remote.retain(|_, publishers| {
-            publishers.remove(&peer);
-            !publishers.is_empty()
-        });
     }
 
     /// Marks a service that does not run as removed, for all hosts. Returns whether there was such a service.
@@ -124,11 +101,9 @@ impl Records {
             record.addresses.len() <= 2 && !record.addresses.iter().any(|cidr| is_taken(name, cidr.addr()))
         };
         records.retain(|name, record| self.is_running(name) || is_usable(name, record));
-        for (name, publishers) in self.remote.iter() {
-            for (peer, theirs) in publishers {
-                if may_publish_records(*peer, mesh) && is_usable(name, theirs) {
-                    merge(records.entry(name.clone()).or_default(), theirs, self.is_running(name));
-                }
+        for (name, peer, theirs) in self.published.remote() {
+            if may_publish_records(peer, mesh) && is_usable(name, theirs) {
+                merge(records.entry(name.clone()).or_default(), theirs, self.is_running(name));
             }
         }
         self.own.update(records);
@@ -188,7 +163,7 @@ impl Records {
     /// anywhere, unless another peer does.
     pub(super) fn publish(&mut self, is_local: impl Fn(&str) -> bool, knows_others: bool, mesh: &mut Mesh, now: Now) {
         self.left_to_another.retain(|name, until| now.instant < *until && self.own.contains_key(name));
-        let mut published = BTreeSet::new();
+        let mut published = BTreeMap::new();
         for (name, record) in self.own.iter() {
             let has_stopped = record.hosts.contains(&mesh.name()) && !is_local(name);
             let is_responsible = knows_others
@@ -196,30 +171,23 @@ impl Records {
                 && !self.left_to_another.contains_key(name)
                 && !self.is_published_by_another(name, record, mesh);
             if has_stopped || is_responsible {
-                // Every field can be represented in JSON.
-                let text = serde_json::to_string(record).unwrap_or_default();
-                mesh.publish(Entry::Declared(name.clone(), text), now.instant);
-                published.insert(name.clone());
+                published.insert(name.clone(), record.clone());
             }
         }
-        for name in self.published.difference(&published) {
-            mesh.withdraw(&Topic::Declared(name.clone()), now.instant);
-        }
-        self.published = published;
+        self.published.set_local(published, mesh, now.instant);
     }
 
     /// Returns whether a host reports that it has stopped containers of a service.
     fn reports_stopped(&self, host: PeerName, service: &str) -> bool {
-        let record = self.remote.get(service).and_then(|publishers| publishers.get(&host));
-        record.is_some_and(|record| record.hosts.contains(&host))
+        self.published.of_host(host, service).is_some_and(|record| record.hosts.contains(&host))
     }
 
     /// Returns whether another peer publishes a record that is at least as new, and will not leave the publishing to
     /// this peer.
     fn is_published_by_another(&self, service: &str, own: &ServiceRecord, mesh: &Mesh) -> bool {
-        self.remote.get(service).into_iter().flatten().any(|(peer, theirs)| {
-            let keeps_publishing = *peer < mesh.name() || theirs.hosts.contains(peer);
-            may_publish_records(*peer, mesh)
+        self.published.named(service).any(|(peer, theirs)| {
+            let keeps_publishing = peer < mesh.name() || theirs.hosts.contains(&peer);
+            may_publish_records(peer, mesh)
                 && (theirs.time, theirs.is_removed) >= (own.time, own.is_removed)
                 && keeps_publishing
         })
