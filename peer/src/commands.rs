@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tracing::info;
 use weft_api::compose::ComposeService;
-use weft_api::container_fault::ContainerFault;
 use weft_api::home::{CopiesReport, Take};
 use weft_api::inspection::Inspect;
+use weft_api::monitoring::Problem;
 use weft_api::project::ProjectNetwork;
-use weft_api::{Cidr, gateway_bridge, roster, trust as trust_api, types as api};
+use weft_api::{Cidr, roster, trust as trust_api, types as api};
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
 use weft_router::{Psk, Target};
@@ -26,7 +26,6 @@ use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
 use crate::survey::{Topic, notify};
 use crate::trust::ConversionContext;
-use crate::warning::{MAX_NAMED, Warning};
 use crate::{
     Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Rule,
     Ticket, convert, passwords,
@@ -68,24 +67,6 @@ impl Peer {
         self.outbox.disk.ensure_writable()?;
         self.homes.take(take, &self.mesh, now)?;
         Ok(self.reply(Save::Required, Enforce::No).with(()))
-    }
-
-    /// Replaces the warnings about Docker's gateway bridge.
-    pub fn set_gateway_bridge_faults(&mut self, faults: Vec<gateway_bridge::Fault>) -> Outcome<()> {
-        self.warnings.lasting.retain(|old| !matches!(old, Warning::GatewayBridge(fault) if !faults.contains(fault)));
-        for fault in faults.into_iter().take(MAX_NAMED) {
-            self.warnings.add(Warning::GatewayBridge(fault));
-        }
-        Ok(self.reply(Save::No, Enforce::No).with(()))
-    }
-
-    /// Replaces the warnings about the settings that Docker's containers lack.
-    pub fn set_container_faults(&mut self, faults: Vec<ContainerFault>) -> Outcome<()> {
-        self.warnings.lasting.retain(|old| !matches!(old, Warning::Container(fault) if !faults.contains(fault)));
-        for fault in faults.into_iter().take(MAX_NAMED) {
-            self.warnings.add(Warning::Container(fault));
-        }
-        Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
@@ -443,6 +424,12 @@ impl Peer {
     pub fn hide(&mut self, cidr: Cidr) -> Outcome<()> {
         self.exposure.hide(cidr);
         Ok(self.reply(Save::Attempted, Enforce::Exposure).with(()))
+    }
+
+    /// Replaces the problems of a source outside the router, such as Docker's plugin.
+    pub fn report_problems(&mut self, source: &str, problems: Vec<Problem>) -> Outcome<()> {
+        self.warnings.replace_from_client(source, problems)?;
+        Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 
     /// Writes the state as it is. A command whose change would be in force before it is saved calls this first, so that

@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
 use weft_api::Cidr;
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_api::survey::Host;
 use weft_gossip::{Entry, Kind, PeerInfo, RecordKind};
 use weft_ipam::{Event as IpamEvent, RequestError, RequestId, RequestOutcome as Allocation};
@@ -29,7 +31,6 @@ use crate::passwords::RevocationContext;
 use crate::published::RemoteRecords;
 use crate::staging::Committed;
 use crate::survey::{self, Topic};
-use crate::warning::Warning;
 use crate::{
     AddressMessage, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer, REFRESH_INTERVAL, ReplyData,
     Rule, Setting, SurveyDetails, SurveyRequester, Ticket, Upkeep, convert, time,
@@ -80,8 +81,7 @@ impl Peer {
             Input::Inspected(requester, inspection) => {
                 self.answer(requester, SurveyDetails { inspection, ..SurveyDetails::default() }, now)
             }
-            Input::Warning(warning) => self.warnings.add(Warning::Host(warning)),
-            Input::WarningOver(warning) => self.warnings.remove(&Warning::Host(warning)),
+            Input::Problems(source, problems) => self.warnings.replace(source, problems),
             Input::Cancel(ticket) => {
                 self.waits.cancel(ticket);
                 self.endpoints(now).cancel(ticket);
@@ -214,7 +214,7 @@ impl Peer {
                             self.outbox.hold(ticket, ReplyData::Done, Save::Required, Enforce::No);
                         }
                     }
-                    Err(why) if tickets.is_empty() => self.warnings.add(Warning::Kernel { why }),
+                    Err(why) if tickets.is_empty() => self.warnings.add(Problem::of_router(Code::Kernel, why)),
                     Err(why) => {
                         for ticket in tickets {
                             self.effects.push_back(Effect::Reply(ticket, Err(Failure::unavailable(&why))));

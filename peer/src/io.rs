@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_api::directory::Container;
 use weft_api::inspection::{Inspect, Inspection};
-use weft_api::monitoring::Load;
+use weft_api::monitoring::{Load, Problem};
 use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
 use weft_dns::Clients;
@@ -19,7 +19,6 @@ use weft_wire::{MacAddr, Network, NetworkKey, Nickname, PeerName};
 use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
 use crate::state::{Changes, KnownHosts};
-use crate::warning::HostWarning;
 use crate::{Failure, MeshConfig};
 
 /// The return type of commands: a refusal, or a result that is valid once the reply has come.
@@ -75,10 +74,8 @@ pub enum Input {
     AdvertisedNames(Vec<SocketAddr>),
     /// Randomness that no copy of this machine's memory has.
     Entropy([u8; 32]),
-    /// A fault of the host that the status is to show from now on.
-    Warning(HostWarning),
-    /// A fault that [`Input::Warning`] reported has passed.
-    WarningOver(HostWarning),
+    /// All problems that the named part of the daemon sees. They replace those that it has reported before.
+    Problems(&'static str, Vec<Problem>),
     /// The caller of a command has gone away.
     Cancel(Ticket),
 }

@@ -17,7 +17,6 @@ use weft_wire::PeerName;
 
 use crate::objects::Objects;
 use crate::objects::trust::{Decree, HostRecord, Invitation, Revocation};
-use crate::problems::settling_time;
 use crate::trust::Trust;
 use crate::{Mesh, Now, Object, Usage};
 
@@ -209,7 +208,7 @@ pub(crate) fn has_lasted(problem: &Problem, time: Duration, now: Now) -> bool {
 
 fn event_delay(problem: &Problem) -> Duration {
     let is_of_link = problem.subject.as_ref().is_some_and(|subject| subject.kind == SubjectKind::Link);
-    if is_of_link { LINK_EVENT_DELAY } else { settling_time(problem).max(MIN_EVENT_DELAY) }
+    if is_of_link { LINK_EVENT_DELAY } else { problem.code().settling_time().max(MIN_EVENT_DELAY) }
 }
 
 /// Returns the subject and the text for the change of an object; `None` if it is bookkeeping.

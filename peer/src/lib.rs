@@ -92,7 +92,7 @@ pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
-pub use self::problems::{find_problems, settling_time};
+pub use self::problems::find_problems;
 pub use self::project_faults::{ProjectFault, project_faults};
 pub use self::review::LastRun;
 use self::services::Services;
@@ -103,7 +103,6 @@ pub use self::time::{Now, rfc3339, run_number, utc};
 pub use self::trust::EPHEMERAL_TIMEOUT;
 pub use self::trust::joining::{Joined, Joining, Verdict};
 pub use self::waits::Goal;
-pub use self::warning::HostWarning;
 
 use self::access::Access;
 use self::admission::Admission;

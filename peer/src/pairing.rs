@@ -16,6 +16,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, info};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_gossip::Capability;
 use weft_router::pairing::{Acquaintances, FormerHost, Naming};
 use weft_router::{Psk, Reason};
@@ -28,7 +30,7 @@ use crate::host_message::{PASSWORDS, header};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::state::{KnownHosts, PairingState, State, key_from_hex};
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 
 /// The most passwords that are kept; those with the lowest keys stay. A handshake is tried with each.
 const MAX_PASSWORDS: usize = 8;
@@ -139,11 +141,15 @@ impl Pairing {
     }
 
     /// Returns the warnings about hosts that are still open or wait to join, and the review of a network that has closed.
-    pub(crate) fn warnings(&self, mesh: &Mesh, objects: &Objects) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, mesh: &Mesh, objects: &Objects) -> Vec<Problem> {
         let mut warnings = Vec::new();
         let open = open_hosts(mesh);
         if !open.is_empty() {
-            warnings.push(Warning::OpenHosts { hosts: open });
+            let text = format!(
+                "anybody can still join through {}, whose release admits hosts without a password: upgrade weft there",
+                open.join(", ")
+            );
+            warnings.push(Problem::of_router(Code::NoPassword, text));
         }
         if self.closed.is_some() {
             let hosts =
@@ -155,12 +161,17 @@ impl Pairing {
                 found.push(format!("{more} more"));
             }
             if !found.is_empty() {
-                warnings.push(Warning::Closed { found });
+                let text = format!(
+                    "this network was open to anybody until its upgrade. Check that all of this is yours: {}. `weft export` shows the objects; to ban a host, run `weft admin init` and `weft host revoke HOST`",
+                    found.join(", ")
+                );
+                warnings.push(Problem::of_router(Code::WasOpen, text));
             }
         }
         let reasons = mesh.router.connections().into_iter().filter_map(|connection| connection.reason);
         let waiting = reasons.filter(|reason| matches!(reason, Reason::Waiting { .. }));
-        warnings.extend(waiting.take(MAX_NAMED).map(|reason| Warning::Waiting { who: reason.to_string() }));
+        warnings
+            .extend(waiting.take(MAX_NAMED).map(|reason| Problem::of_router(Code::HostWaiting, reason.to_string())));
         warnings
     }
 }

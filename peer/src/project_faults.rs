@@ -10,7 +10,7 @@ use thiserror::Error;
 use weft_api::codes::Code;
 use weft_api::compose::ComposeService;
 use weft_api::home::{DataCopy, Role};
-use weft_api::monitoring::{Subject, SubjectKind};
+use weft_api::monitoring::{Problem, SubjectKind};
 
 /// A fault of a project that spans hosts. Lists of hosts are separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
@@ -57,22 +57,27 @@ pub enum ProjectFault {
     SplitData { project: String, service: String, hosts: String },
 }
 
-impl ProjectFault {
-    /// Returns the fault's code and subject.
-    pub(crate) fn cause(&self) -> (Code, Subject) {
-        let (code, name) = match self {
-            Self::LocalNetwork { project, network } => (Code::ProjectNetworkLocal, format!("{project}/{network}")),
-            Self::NotAtHome { project, service, host, .. } => {
+impl From<ProjectFault> for Problem {
+    fn from(fault: ProjectFault) -> Self {
+        let (code, name) = match &fault {
+            ProjectFault::LocalNetwork { project, network } => {
+                (Code::ProjectNetworkLocal, format!("{project}/{network}"))
+            }
+            ProjectFault::NotAtHome { project, service, host, .. } => {
                 (Code::ServiceNotAtHome, format!("{project}/{service}/{host}"))
             }
-            Self::NoHook { project, host } => (Code::ProjectNetworkLocal, format!("{project}/{host}")),
-            Self::Unplaced { project, service, .. } => (Code::ServiceUnplaced, format!("{project}/{service}")),
-            Self::TwoNames { project, .. } => (Code::ProjectNamesDiffer, project.clone()),
-            Self::FilesDiffer { project, .. } => (Code::ProjectFilesDiffer, project.clone()),
-            Self::WrongHost { project, service, .. } => (Code::ServiceMisplaced, format!("{project}/{service}")),
-            Self::SplitData { project, service, .. } => (Code::ServiceDataSplit, format!("{project}/{service}")),
+            ProjectFault::NoHook { project, host } => (Code::ProjectNetworkLocal, format!("{project}/{host}")),
+            ProjectFault::Unplaced { project, service, .. } => (Code::ServiceUnplaced, format!("{project}/{service}")),
+            ProjectFault::TwoNames { project, .. } => (Code::ProjectNamesDiffer, project.clone()),
+            ProjectFault::FilesDiffer { project, .. } => (Code::ProjectFilesDiffer, project.clone()),
+            ProjectFault::WrongHost { project, service, .. } => {
+                (Code::ServiceMisplaced, format!("{project}/{service}"))
+            }
+            ProjectFault::SplitData { project, service, .. } => {
+                (Code::ServiceDataSplit, format!("{project}/{service}"))
+            }
         };
-        (code, SubjectKind::Project.named(name))
+        Self::new(code, SubjectKind::Project.named(name), fault.to_string())
     }
 }
 
@@ -280,7 +285,8 @@ mod tests {
             ("shop db a; shop backup a; stage db b", ""),
         ] {
             let all: Vec<_> = services.split("; ").map(parse).collect();
-            let found = Vec::from_iter(project_faults(&all, &all, &[]).iter().map(|fault| fault.cause().0.to_string()));
+            let found =
+                Vec::from_iter(project_faults(&all, &all, &[]).into_iter().map(|fault| Problem::from(fault).code));
             assert_eq!(found.join(" "), codes, "{services}");
         }
     }

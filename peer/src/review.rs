@@ -9,7 +9,7 @@ use weft_api::monitoring::{Event, Problem, SubjectKind};
 use weft_api::survey::Survey;
 
 use crate::journal::{EventKind, has_lasted};
-use crate::problems::{find_problems, id, id_of_silence, notes, settling_time};
+use crate::problems::{find_problems, id, id_of_silence, notes};
 use crate::{Now, Peer, SavedJournal, Usage};
 
 /// The codes of problems that no part of the peer has a warning for.
@@ -40,14 +40,16 @@ impl Peer {
 
     /// Returns the status report with this host's lasting problems, each of which is also among its warnings.
     pub fn report(&mut self, now: Now) -> Report {
-        let (problems, passing): (Vec<_>, Vec<_>) =
-            self.problems(now).into_iter().partition(|problem| has_lasted(problem, settling_time(problem), now));
+        let (problems, passing): (Vec<_>, Vec<_>) = self
+            .problems(now)
+            .into_iter()
+            .partition(|problem| has_lasted(problem, problem.code().settling_time(), now));
         let mut report = self.status().report(now);
         let mut warnings: Vec<_> =
             report.diagnosed_warnings().map(|(text, diagnosis)| (text.to_owned(), diagnosis)).collect();
         warnings.retain(|(_, diagnosis)| !is_of_starting_container(diagnosis, &passing));
         for problem in &problems {
-            let code = Code::from_label(&problem.code);
+            let code = problem.code();
             if WITHOUT_WARNING.contains(&code) {
                 let text = format!("{}: {}", problem.hosts.join(", "), problem.problem);
                 warnings.push((text, Diagnosis::refining(Code::Other, code.label())));

@@ -8,7 +8,6 @@ use serde::Serialize;
 use weft_api::monitoring::Problem;
 use weft_api::report::ConnectionState;
 use weft_api::survey::Survey;
-use weft_peer::settling_time;
 use weft_settings::parse::{duration, peer_name};
 use weft_status::terminal::since;
 use weft_terminal::caller::{Caller, CommandResult, NotFoundError, fail_silently_unless};
@@ -72,7 +71,7 @@ async fn lasting_problems(caller: &Caller, args: &CheckArgs) -> anyhow::Result<C
         if watched.is_empty() && rechecks < MAX_RECHECKS {
             rechecks += 1;
             watched = new;
-            watched.retain(|problem| settling_time(problem).is_zero());
+            watched.retain(|problem| problem.code().settling_time().is_zero());
         }
     }
     Ok(outcome)
@@ -80,7 +79,7 @@ async fn lasting_problems(caller: &Caller, args: &CheckArgs) -> anyhow::Result<C
 
 fn has_settled(problem: &Problem, watched_for: Duration) -> bool {
     let age = problem.since.and_then(|since| UNIX_EPOCH.checked_add(Duration::from_secs(since))?.elapsed().ok());
-    age.unwrap_or_default().max(watched_for) >= settling_time(problem)
+    age.unwrap_or_default().max(watched_for) >= problem.code().settling_time()
 }
 
 /// Prints this host's warnings.

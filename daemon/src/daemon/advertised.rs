@@ -6,8 +6,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_linux::system::host_lookup::look_up;
-use weft_peer::{AdvertisedName, HostWarning, Input};
+use weft_peer::{AdvertisedName, Input};
 use weft_router::dialling::address_preference::is_private;
 
 /// The interval at which the advertised names are resolved.
@@ -22,7 +24,6 @@ pub(super) struct AdvertisedNames {
     names: Vec<AdvertisedName>,
     due: Option<Instant>,
     running: Option<oneshot::Receiver<LookupResult>>,
-    warnings: Vec<HostWarning>,
     /// True if the names last resolved to private addresses alone.
     are_private: bool,
 }
@@ -30,7 +31,7 @@ pub(super) struct AdvertisedNames {
 #[derive(Debug, Default)]
 struct LookupResult {
     addresses: Vec<SocketAddr>,
-    failures: Vec<HostWarning>,
+    failures: Vec<Problem>,
 }
 
 impl AdvertisedNames {
@@ -56,15 +57,12 @@ impl AdvertisedNames {
         }
 
         self.due = Some(now + if result.failures.is_empty() { LOOKUP_INTERVAL } else { LOOKUP_RETRY_DELAY });
-        let cleared = self.warnings.iter().filter(|warning| !result.failures.contains(warning));
-        let mut inputs: Vec<Input> = cleared.cloned().map(Input::WarningOver).collect();
-        let new = result.failures.iter().filter(|warning| !self.warnings.contains(warning));
-        inputs.extend(new.cloned().map(Input::Warning));
+        let mut inputs = Vec::new();
         // While no name server answers, the last addresses are the best that are known.
         if result.failures.is_empty() || !result.addresses.is_empty() {
             inputs.push(Input::AdvertisedNames(result.addresses));
         }
-        self.warnings = result.failures;
+        inputs.push(Input::Problems("advertised-names", result.failures));
         inputs
     }
 }
@@ -76,7 +74,10 @@ async fn look_up_all(names: &[AdvertisedName]) -> LookupResult {
         // Debian has the host's own name at 127.0.1.1.
         addresses.retain(|address| !address.ip().is_loopback() && !address.ip().is_unspecified());
         if addresses.is_empty() {
-            result.failures.push(HostWarning::AdvertisedName { name: name.clone() });
+            let text = format!(
+                "{name} of --advertise-address has no address that other hosts could reach: check `getent hosts {name}`"
+            );
+            result.failures.push(Problem::new(Code::Unresolved, SubjectKind::Name.named(name), text));
         }
         result.addresses.extend(addresses);
     }

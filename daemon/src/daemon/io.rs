@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::{oneshot, watch};
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_attach::find;
 use weft_dataplane::Leftovers;
 use weft_linux::reconcile::Kernel;
 use weft_peer::state::KnownHosts;
-use weft_peer::{Effect, Failure, HostWarning, Input, Peer, ReplyData, Ticket};
+use weft_peer::{Effect, Failure, Input, Peer, ReplyData, Ticket};
 use weft_router::{ConnId, Event as RouterEvent, Via};
 
 use super::streams::{DialOptions, Streams, barred_source};
@@ -47,8 +49,6 @@ pub(crate) struct Waiters {
     awaits_resolver: bool,
     /// The warnings about the resolver's listeners that are currently raised.
     resolver_warnings: Vec<String>,
-    /// The warning about the host's name servers that is currently raised.
-    upstream_warning: Option<String>,
     /// Reachable and known peers, as last reported to the service manager.
     reported_peer_counts: Option<(usize, usize)>,
 }
@@ -167,28 +167,30 @@ impl Io {
         }
     }
 
-    /// Returns the inputs that raise and clear warnings about the resolver. Warnings about clients that cannot reach it
-    /// are raised once after each change of the bridges; the one about the host's name servers whenever it changes.
-    pub(super) fn resolver_warnings(&mut self) -> Vec<Input> {
-        let has_settled = self.waiting.awaits_resolver && self.resolver.as_ref().is_some_and(Resolver::is_settled);
-        let current = self.resolver.as_ref().map(Resolver::faults).unwrap_or_default();
+    /// Returns the resolver's problems. Those of clients that cannot reach it are raised once after each change of the
+    /// bridges.
+    pub(super) fn resolver_problems(&mut self) -> Vec<Problem> {
+        let Some(resolver) = &self.resolver else {
+            return Vec::new();
+        };
+        let has_settled = self.waiting.awaits_resolver && resolver.is_settled();
+        let current = resolver.faults();
         let raised = &mut self.waiting.resolver_warnings;
-        let cleared = raised.iter().filter(|warning| !current.contains(warning)).cloned();
-        let mut inputs: Vec<Input> = cleared.map(HostWarning::Resolver).map(Input::WarningOver).collect();
-        raised.retain(|warning| current.contains(warning));
         if has_settled {
-            inputs.extend(current.iter().cloned().map(HostWarning::Resolver).map(Input::Warning));
             *raised = current;
             self.waiting.awaits_resolver = false;
+        } else {
+            raised.retain(|warning| current.contains(warning));
         }
 
-        let upstream = self.resolver.as_ref().and_then(Resolver::failing_upstream);
-        if upstream != self.waiting.upstream_warning {
-            let before = std::mem::replace(&mut self.waiting.upstream_warning, upstream.clone());
-            inputs.extend(before.map(HostWarning::NameServers).map(Input::WarningOver));
-            inputs.extend(upstream.map(HostWarning::NameServers).map(Input::Warning));
+        let mut problems: Vec<_> = raised.iter().map(|text| Problem::of_router(Code::Resolver, text)).collect();
+        if let Some(servers) = resolver.failing_upstream() {
+            let text = format!(
+                "the host's name server {servers} does not answer, so containers resolve no names outside weft: check /etc/resolv.conf and the way to that server"
+            );
+            problems.push(Problem::new(Code::Resolver, SubjectKind::Address.named(servers), text));
         }
-        inputs
+        problems
     }
 
     /// Reports the status to the service manager, if there is one.

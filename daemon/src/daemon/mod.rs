@@ -22,7 +22,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
-use weft_peer::{HostWarning, Input, Now, Peer};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
+use weft_peer::{Input, Now, Peer};
 use weft_rules::Part;
 use weft_rules::Tracker;
 use weft_settings::Settings;
@@ -249,7 +251,10 @@ impl Daemon {
     fn handle_outcome(&mut self, outcome: Outcome, now: Now) -> Result<(), AnotherMachine> {
         let input = match outcome {
             Outcome::Done(result) => Input::Saved(result),
-            Outcome::Covered => Input::Warning(HostWarning::StateDirReplaced),
+            Outcome::Covered => {
+                let text = "the state directory was replaced, perhaps by a mount over it. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it";
+                Input::Problems("state", vec![Problem::of_router(Code::StateDirReplaced, text)])
+            }
             Outcome::AnotherMachine => return Err(AnotherMachine),
         };
         self.peer.handle(input, now);
@@ -273,7 +278,7 @@ impl Daemon {
             inputs.push(self.io.close(conn, why));
         }
         inputs.extend(self.advertised.poll(&self.peer.config().mesh.advertised_names, now.instant));
-        inputs.extend(self.io.resolver_warnings());
+        inputs.push(Input::Problems("resolver", self.io.resolver_problems()));
         inputs.push(Input::HostName(Nickname::new(&host_name())));
         let mut entropy = [0; 32];
         match getrandom::fill(&mut entropy) {

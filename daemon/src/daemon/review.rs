@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use weft_api::monitoring::Load;
-use weft_peer::{Failure, HostWarning, Input, Situation, Usage, UsageCounter};
+use weft_api::codes::Code;
+use weft_api::monitoring::{Load, Problem};
+use weft_peer::{Failure, Input, Situation, Usage, UsageCounter};
 use weft_rules::{Part, ServiceRules};
 use weft_settings::Settings;
 
@@ -74,7 +75,6 @@ struct Reviewer {
     usage: UsageCounter,
     new_usage: Option<Usage>,
     backends: Backends,
-    warnings: BTreeSet<HostWarning>,
 }
 
 impl Reviewer {
@@ -84,19 +84,14 @@ impl Reviewer {
             self.new_usage = Some(self.usage.count(&facts.situation));
             self.backends.set_services(&facts.services.unwrap_or_default());
         }
-        let mut warnings =
-            BTreeSet::from_iter(self.backends.review(&facts.situation, &facts.paused_ports, Instant::now()));
-        warnings.extend(settings_warning(&facts.settings));
-        inputs.extend(self.warnings.difference(&warnings).cloned().map(Input::WarningOver));
-        inputs.extend(warnings.difference(&self.warnings).cloned().map(Input::Warning));
-        self.warnings = warnings;
+        let mut problems = self.backends.review(&facts.situation, &facts.paused_ports, Instant::now());
+        if let Err(error) = facts.settings.reread() {
+            let text = format!("weft will not start again until its settings are corrected: {error}");
+            problems.push(Problem::of_router(Code::SettingsFile, text));
+        }
+        inputs.push(Input::Problems("review", problems));
         inputs
     }
-}
-
-fn settings_warning(settings: &Settings) -> Option<HostWarning> {
-    let error = settings.reread().err()?;
-    Some(HostWarning::SettingsFile(format!("weft will not start again until its settings are corrected: {error}")))
 }
 
 /// The traffic that the router has carried since its start.

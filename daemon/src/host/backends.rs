@@ -8,11 +8,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::service::Protocol;
 use weft_linux::container::inside;
 use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::system::executor::block_on;
-use weft_peer::{HostWarning, Situation};
+use weft_peer::Situation;
 use weft_rules::ServiceRules;
 use weft_rules::policy::ContainerList;
 use weft_rules::service::{Service, balance};
@@ -93,7 +95,7 @@ impl Backends {
         situation: &Situation,
         paused_ports: &BTreeSet<String>,
         now: Instant,
-    ) -> Vec<HostWarning> {
+    ) -> Vec<Problem> {
         let mut all = Vec::from_iter(&mut self.targets);
         all.sort_by_key(|(_, finding)| finding.read_at);
         let (faulty, fine): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, finding)| finding.fault.is_some());
@@ -109,7 +111,11 @@ impl Backends {
                 faults.entry(target.service.clone()).or_insert_with(|| why.clone());
             }
         }
-        faults.into_iter().map(|(service, why)| HostWarning::NoListener { service, why }).collect()
+        let problems = faults.into_iter().map(|(service, why)| {
+            let object = format!("service {service}");
+            Problem::new(Code::NoListener, SubjectKind::Object.named(&object), format!("{object}: {why}"))
+        });
+        problems.collect()
     }
 }
 

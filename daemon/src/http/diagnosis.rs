@@ -1,4 +1,4 @@
-//! API handlers about other hosts: surveys, the containers of all hosts, the inspection of one, the paths to a host,
+//! API handlers for diagnosis: problems, surveys, the containers of all hosts, the inspection of one, the paths to a host,
 //! and the wait after a change.
 
 use std::collections::BTreeMap;
@@ -7,13 +7,14 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
+use weft_api::container_fault::{self, ContainerFault};
 use weft_api::directory::Containers;
 use weft_api::discovery::Listing;
 use weft_api::inspection::{Inspect, Inspection};
-use weft_api::monitoring::ContainerTraffic;
+use weft_api::monitoring::{ContainerTraffic, Problem};
 use weft_api::paths::HostPaths;
-use weft_api::routes;
 use weft_api::survey::Survey;
+use weft_api::{gateway_bridge, routes};
 use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, Situation, SurveyDetails};
 use weft_wire::PeerName;
 
@@ -25,7 +26,17 @@ use crate::host::{inspection, traffic};
 const CHANGE_WAIT: Duration = Duration::from_secs(6);
 
 pub(super) fn routes() -> Router<Handle> {
+    let problems = command(|peer, (Segment::<String>(source), Body(all)), _| peer.report_problems(&source, all));
+    let container_faults = command(|peer, Body::<Vec<ContainerFault>>(all), _| {
+        peer.report_problems(container_fault::SOURCE, all.into_iter().map(Problem::from).collect())
+    });
+    let bridge_faults = command(|peer, Body::<Vec<gateway_bridge::Fault>>(all), _| {
+        peer.report_problems(gateway_bridge::SOURCE, all.into_iter().map(Problem::from).collect())
+    });
     Router::new()
+        .route(routes::PROBLEMS, put(problems))
+        .route(routes::CONTAINER_FAULTS, put(container_faults))
+        .route(routes::GATEWAY_BRIDGE_FAULTS, put(bridge_faults))
         .route(routes::SURVEY, get(survey))
         .route(routes::CONTAINERS, get(containers))
         .route(routes::SURVEY_CONTAINERS, get(survey_containers))

@@ -44,8 +44,6 @@ fn network_routes() -> Router<Handle> {
         .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.status().network()))))
         .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.status().network_of(&key))))
         .route(routes::NETWORK_USER, put(join_network).delete(leave))
-        .route(routes::CONTAINER_FAULTS, put(command(|peer, Body(all), _| peer.set_container_faults(all))))
-        .route(routes::GATEWAY_BRIDGE_FAULTS, put(command(|peer, Body(all), _| peer.set_gateway_bridge_faults(all))))
         .route(routes::PROJECT_NETWORKS, put(command(|peer, Body(all), now| peer.set_project_networks(all, now))))
         .route(routes::PROJECT_NETWORKS, get(query(|peer, ()| Ok(peer.status().project_networks()))))
         .route(routes::COMPOSE_SERVICES, put(command(|peer, Body(all), now| peer.set_compose_services(all, now))))

@@ -5,7 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use weft_peer::{HostWarning, Input};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
+use weft_peer::Input;
 use weft_settings::weave::MIGRATION_JOURNAL;
 
 use crate::daemon::{Daemon, Handle};
@@ -13,6 +15,8 @@ use crate::host::clock::now;
 
 /// The interval at which the router checks whether the journal is gone. The command that removes it waits for that.
 const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The name under which the peer keeps the warning.
+const SOURCE: &str = "migration";
 
 /// Raises the warning if the state directory has a journal, and clears it when the journal is removed.
 pub(super) fn warn_while_unfinished(daemon: &mut Daemon, handle: Handle, state_dir: &Path) {
@@ -20,12 +24,13 @@ pub(super) fn warn_while_unfinished(daemon: &mut Daemon, handle: Handle, state_d
     if !journal.exists() {
         return;
     }
-    daemon.peer.handle(Input::Warning(HostWarning::HalfMoved), now());
+    let text = "this host is half moved between Weave Net and weft: run its last `weft migrate` command again, or `weft migrate back`";
+    daemon.peer.handle(Input::Problems(SOURCE, vec![Problem::of_router(Code::HalfMoved, text)]), now());
     tokio::spawn(async move {
         while exists(journal.clone()).await {
             tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
         }
-        let _ = handle.call(|daemon, now| daemon.peer.handle(Input::WarningOver(HostWarning::HalfMoved), now)).await;
+        let _ = handle.call(|daemon, now| daemon.peer.handle(Input::Problems(SOURCE, Vec::new()), now)).await;
     });
 }
 

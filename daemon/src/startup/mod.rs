@@ -24,13 +24,15 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_dataplane::{DataPlane, Forwarding};
 use weft_docker::driver::former_addresses;
 use weft_docker::sockets::DockerSockets;
 use weft_docker::{plugin, proxy_process as proxy};
 use weft_linux::reconcile::Kernel;
 use weft_linux::system::executor;
-use weft_peer::{Handover, HostWarning, Input, LastRun, Peer, Start, run_number};
+use weft_peer::{Handover, Input, LastRun, Peer, Start, run_number};
 use weft_process::crash;
 use weft_process::log::{self, Log};
 use weft_process::program::{is_service, stand_by, start_over};
@@ -279,9 +281,8 @@ impl Starter<'_> {
             daemon.prepare().await?;
         }
         // `weft launch` prints the warnings of the first report that it gets.
-        for warning in self.launch.variable_warnings.iter().cloned() {
-            daemon.peer.handle(Input::Warning(HostWarning::SettingsFile(warning)), now());
-        }
+        let mistakes = self.launch.variable_warnings.iter().map(|text| Problem::of_router(Code::SettingsFile, text));
+        daemon.peer.handle(Input::Problems("variables", mistakes.collect()), now());
         migration::warn_while_unfinished(&mut daemon, handle.clone(), &config.host.state_dir);
 
         let api = Api { daemon: handle, sockets: sockets.clone(), gate };

@@ -1,8 +1,16 @@
 //! The settings inside Docker's containers that the plugin cannot restore, which the router shows as warnings.
+//!
+//! These types are the body of a documented call. A further problem needs no entry here: see [`Problem::new`].
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+
+use crate::codes::Code;
+use crate::monitoring::{Problem, SubjectKind};
+
+/// The source under which the router keeps the problems of Docker's containers.
+pub const SOURCE: &str = "docker-containers";
 
 /// A setting that a container lacks. `PUT /container-faults` takes a list of all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +44,12 @@ impl ContainerFault {
     /// Creates a fault from its fields.
     pub const fn new(container: String, setting: Setting, why: String) -> Self {
         Self { container, setting, why }
+    }
+}
+
+impl From<ContainerFault> for Problem {
+    fn from(fault: ContainerFault) -> Self {
+        Self::new(Code::ContainerSetting, SubjectKind::Container.named(&fault.container), fault.to_string())
     }
 }
 

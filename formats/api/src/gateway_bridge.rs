@@ -1,10 +1,17 @@
 //! The faults of Docker's gateway bridge, which the plugin finds and the router shows as warnings.
+//!
+//! These types are the body of a documented call. A further problem needs no entry here: see [`Problem::new`].
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::Cidr;
+use crate::codes::Code;
+use crate::monitoring::Problem;
+
+/// The source under which the router keeps the problems of the gateway bridge.
+pub const SOURCE: &str = "docker-gateway-bridge";
 
 /// A way in which the containers on the gateway bridge are not served as on Docker's own bridges.
 /// `PUT /gateway-bridge/faults` takes a list of all.
@@ -45,6 +52,12 @@ impl Fault {
     /// Creates a fault from its fields.
     pub const fn new(cause: Cause, ports: Vec<String>, replacement: String) -> Self {
         Self { cause, ports, replacement }
+    }
+}
+
+impl From<Fault> for Problem {
+    fn from(fault: Fault) -> Self {
+        Self::of_router(Code::GatewayBridge, fault.to_string())
     }
 }
 

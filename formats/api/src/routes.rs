@@ -126,6 +126,8 @@ pub const DISCOVERY: &str = "/discovery";
 pub const DISCOVERED: &str = "/discovery/{version}";
 /// `GET`, `PUT`: a list of [`DockerBridge`](crate::project::DockerBridge).
 pub const DOCKER_BRIDGES: &str = "/docker-bridges";
+/// `PUT`: a list of each [`Problem`] that one source sees.
+pub const PROBLEMS: &str = "/problems/{source}";
 /// `PUT`: a list of [`Fault`](crate::gateway_bridge::Fault).
 pub const GATEWAY_BRIDGE_FAULTS: &str = "/gateway-bridge/faults";
 /// `PUT`: a list of [`ContainerFault`](crate::container_fault::ContainerFault).
@@ -234,6 +236,7 @@ filled! {
     revocation(host: &str) = REVOCATION;
     policy(name: &str) = POLICY;
     outside_name(name: &str) = OUTSIDE_NAME;
+    problems(source: &str) = PROBLEMS;
     events(after: u64) = EVENTS;
     discovered(version: u64) = DISCOVERED;
     gateway(name: &str) = GATEWAY;

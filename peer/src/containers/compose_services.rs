@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft_api::compose::{ComposeService, State};
+use weft_api::monitoring::Problem;
 use weft_api::report::Reach;
 use weft_gossip::RecordKind;
 use weft_wire::PeerName;
@@ -14,7 +15,7 @@ use crate::homes::Homes;
 use crate::mesh::Mesh;
 use crate::project_faults::{ProjectFault, project_faults};
 use crate::published::{Publishable, Published};
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 
 /// The time without a report after which the plugin or its Docker is taken to be silent: three of its intervals.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,7 +100,7 @@ impl ComposeServices {
     }
 
     /// Returns a warning for each fault of this host's projects.
-    pub(crate) fn warnings(&self, networks: &ProjectNetworks, homes: &Homes, mesh: &Mesh) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, networks: &ProjectNetworks, homes: &Homes, mesh: &Mesh) -> Vec<Problem> {
         let all = self.list(mesh);
         let own = all.iter().filter(|service| service.host == mesh.nickname(mesh.name()));
         let mut faults = project_faults(own, &all, &homes.list(mesh));
@@ -107,6 +108,6 @@ impl ComposeServices {
         faults.retain(|fault| {
             !matches!(fault, ProjectFault::LocalNetwork { network, .. } if networks.published().any(|on_weft| on_weft.name == *network))
         });
-        faults.into_iter().take(MAX_NAMED).map(Warning::Project).collect()
+        faults.into_iter().take(MAX_NAMED).map(Problem::from).collect()
     }
 }

@@ -24,7 +24,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::ContainerId;
+use weft_api::codes::Code;
 use weft_api::endpoint::Owner;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::policy::{CONFLICTS_LABEL, INTERNAL_LABEL, NAMESPACE_LABEL};
 use weft_api::project::{in_project, project_of};
 use weft_api::service::{HEALTH_LABEL, NAME_LABEL, NOT_AT_HOME};
@@ -49,7 +51,6 @@ use crate::counted::Counted;
 use crate::endpoints::{self, Endpoint, Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::state::Sections;
-use crate::warning::Warning;
 use crate::{Config, Now, gateways};
 
 /// The most containers that are named in warnings of one kind, so that the status stays short.
@@ -442,7 +443,7 @@ impl Containers {
 
     /// Returns warnings about local containers that selectors cannot match as their labels were written, or whose
     /// network's configuration has ignored keys.
-    pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, selectors: &Selectors) -> Vec<Problem> {
         let ignored = self.ignored_settings();
         if selectors.is_empty() {
             return ignored.collect();
@@ -450,19 +451,21 @@ impl Containers {
         let unmatched = self.endpoints.interfaces().filter_map(|interface| {
             let labels = &self.endpoints.get(interface.container.as_str())?.labels;
             let why = labels.why_unmatchable().or_else(|| selectors.why_ambiguous(labels.get(CONFLICTS_LABEL)?))?;
-            Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why })
+            let address = interface.addresses.first()?;
+            let text = format!("the container at {address} {why}");
+            Some(Problem::new(Code::LabelsUnmatched, SubjectKind::Address.named(address), text))
         });
         unmatched.take(MAX_CONTAINER_WARNINGS).chain(ignored).collect()
     }
 
     /// Returns a warning for each CNI network whose configuration has keys that were ignored for its running
     /// containers.
-    fn ignored_settings(&self) -> impl Iterator<Item = Warning> {
+    fn ignored_settings(&self) -> impl Iterator<Item = Problem> {
         endpoints::ignored_keys(&self.endpoints).into_iter().take(MAX_CONTAINER_WARNINGS).map(|(network, keys)| {
-            let why = format!(
+            let text = format!(
                 "these settings of the container network {network} are ignored: {keys}; correct or remove them, and restart its containers"
             );
-            Warning::IgnoredSettings { network: network.to_string(), why }
+            Problem::new(Code::IgnoredSettings, SubjectKind::Network.named(network), text)
         })
     }
 }

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use weft_api::Cidr;
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::project::{HOST_NETWORK, ProjectNetwork};
 use weft_gossip::RecordKind;
 use weft_wire::NetworkKey;
 
 use crate::mesh::Mesh;
 use crate::published::{Publishable, Published};
-use crate::warning::Warning;
 
 /// The most networks that get a warning, so that the status stays short.
 const MAX_WARNINGS: usize = 8;
@@ -48,24 +49,34 @@ impl ProjectNetworks {
 
     /// Returns a warning for each local network that differs from another host's, or keeps nobody out, and for each
     /// project on weft's network driver.
-    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Problem> {
         let on_driver: BTreeSet<_> =
             self.local.iter().filter(|own| own.is_on_driver).map(|own| own.project.clone()).collect();
-        let advice = on_driver.into_iter().map(|project| Warning::ProjectOnDriver { project });
+        let advice = on_driver.into_iter().map(|project| {
+            let text = format!(
+                "the Compose project {project} is on weft's network driver, where a server that listens only on its own address loses its published ports at its next start: run `COMPOSE_PROJECT_NAME={project} weft setup compose --move` in its folder, and recreate its containers as that command says"
+            );
+            Problem::new(Code::ProjectUnrecorded, SubjectKind::Project.named(project), text)
+        });
         self.local.iter().filter_map(|own| self.warning(own, mesh)).chain(advice).take(MAX_WARNINGS).collect()
     }
 
-    fn warning(&self, own: &ProjectNetwork, mesh: &Mesh) -> Option<Warning> {
+    fn warning(&self, own: &ProjectNetwork, mesh: &Mesh) -> Option<Problem> {
         let why = if own.key == Some(NetworkKey::Default) {
             "is weft's default network, which all containers on `--net weft` share".to_owned()
         } else {
             let (host, other) = self.published.named(&own.name).find(|(_, other)| describe(other) != describe(own))?;
             format!("is {} here, but {} on {}", describe(own), describe(other), mesh.nickname(host))
         };
-        if own.project.is_empty() {
-            return Some(Warning::DockerNetwork { network: own.name.clone(), why });
-        }
-        Some(Warning::ProjectNetwork { project: own.project.clone(), network: own.name.clone(), why })
+        let ProjectNetwork { project, name: network, .. } = own;
+        let text = if project.is_empty() {
+            format!("the Docker network {network} {why}: create it with the same options on all hosts")
+        } else {
+            format!(
+                "the network {network} of the Compose project {project} {why}: give all hosts the files that `weft setup compose` has written on one of them, and run `docker compose up -d` for that host's services, without -f"
+            )
+        };
+        Some(Problem::new(Code::ProjectDiffers, SubjectKind::Network.named(network), text))
     }
 }
 

@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_api::project::{CLAIMS, Claim, project_of};
 use weft_dns::{Client, Domain, Name, NameTable};
 use weft_wire::Network;
 
 use crate::endpoints::{Endpoints, Interface};
 use crate::mesh::Mesh;
-use crate::warning::Warning;
 
 /// How long a project keeps its names after its last container is removed: long enough for Compose to recreate that.
 const PROJECT_NAME_RETENTION: Duration = Duration::from_secs(60);
@@ -123,7 +124,7 @@ fn claimed_name(claim: &Claim, domain: &Domain) -> Option<Name> {
 
 /// Returns the warning about names by which a local container may reach any of several other projects. That can happen
 /// only on the default network, which all projects share.
-pub(crate) fn warning(endpoints: &Endpoints, mesh: &Mesh, domain: &Domain) -> Option<Warning> {
+pub(crate) fn warning(endpoints: &Endpoints, mesh: &Mesh, domain: &Domain) -> Option<Problem> {
     let client_projects: BTreeSet<Option<String>> = endpoints
         .iter()
         .filter(|record| !record.labels.are_awaited() && record.interfaces.iter().any(Interface::is_on_default_network))
@@ -138,7 +139,7 @@ fn shared_names(
     domain: &Domain,
     client_projects: &BTreeSet<Option<String>>,
     is_on_default_network: impl Fn(IpAddr) -> bool,
-) -> Option<Warning> {
+) -> Option<Problem> {
     let mut projects: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let claims = claims(table, domain);
     for claim in &claims {
@@ -164,7 +165,12 @@ fn shared_names(
     if shared.is_empty() {
         return None;
     }
-    Some(Warning::SharedName { names: shared.join(", "), domain: domain.as_str().trim_end_matches('.').to_owned() })
+    let names = shared.join(", ");
+    let domain = domain.as_str().trim_end_matches('.');
+    let text = format!(
+        "several Compose projects use one name: {names}. This host has other containers on the default network, which may reach any of them by it: use NAME.PROJECT.{domain} there, and give each project its own networks with `weft setup compose`"
+    );
+    Some(Problem::of_router(Code::SharedName, text))
 }
 
 /// Returns the claims in the name table.

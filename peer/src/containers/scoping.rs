@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_api::monitoring::Problem;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::service::NAME_LABEL;
 use weft_dns::{Record, docker};
@@ -23,7 +24,7 @@ use weft_wire::handover::Moment;
 
 use crate::counted::Counted;
 use crate::mesh::Mesh;
-use crate::warning::Warning;
+use crate::warning::{host_unlisted, outside_scope};
 use crate::{Config, Rule};
 
 /// The period after the first other host appears in which gossip brings the existing names. Their order of arrival says
@@ -255,16 +256,14 @@ impl Scoping {
 
 impl OutOfScopeContainer {
     /// Returns the warning about the container, which is the same on all hosts.
-    pub(crate) fn warning(&self, mesh: &Mesh) -> Warning {
+    pub(crate) fn warning(&self, mesh: &Mesh) -> Problem {
         let host = mesh.display_names([self.host].into_iter()).concat();
         match mesh.scopes().scoped.get(&self.host) {
-            None => Warning::HostUnlisted { host, nickname: mesh.claimed_nickname(self.host).to_owned() },
-            Some((scope, _)) => Warning::OutsideScope {
-                address: self.addresses.first().map(IpAddr::to_string).unwrap_or_default(),
-                host,
-                namespace: self.namespace.clone(),
-                scope: scope.to_string(),
-            },
+            None => host_unlisted(&host, mesh.claimed_nickname(self.host)),
+            Some((scope, _)) => {
+                let address = self.addresses.first().map(IpAddr::to_string).unwrap_or_default();
+                outside_scope(&address, &host, &self.namespace, scope)
+            }
         }
     }
 }

@@ -13,9 +13,11 @@ mod feed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use weft_api::codes::Code;
 use weft_api::compose::created_for;
 use weft_api::discovery::{Container, Listing, Report};
 use weft_api::home::LocalCopy;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_rules::policy::{Labels, namespace};
 use weft_wire::PeerName;
@@ -26,7 +28,7 @@ use crate::host_message::{PAGE, WATCH, header};
 use crate::io::Outcome;
 use crate::outbox::{Enforce, Save};
 use crate::survey::notify;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 use crate::{Failure, Mesh, Now, Peer};
 
 /// The time after the last request for which this host goes on reading.
@@ -162,12 +164,17 @@ impl Discovery {
         });
     }
 
-    pub(crate) fn warnings(&self) -> Vec<Warning> {
+    pub(crate) fn warnings(&self) -> Vec<Problem> {
         let dead =
             self.feed.containers.values().filter(|one| one.local.as_ref().is_some_and(|local| local.has_dead_socket));
-        dead.map(|one| Warning::DiscoverySocket { container: one.name.trim_start_matches('/').to_owned() })
-            .take(MAX_NAMED)
-            .collect()
+        let warnings = dead.take(MAX_NAMED).map(|one| {
+            let container = one.name.trim_start_matches('/');
+            let text = format!(
+                "the container {container} has the discovery socket of a plugin that was killed, so it learns of no change: run `docker restart {container}`"
+            );
+            Problem::new(Code::ContainerSetting, SubjectKind::Container.named(container), text)
+        });
+        warnings.collect()
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use weft_api::ContainerId;
 use weft_api::cni::CniSettings;
 use weft_api::endpoint::{AddressSpec, Attach, Names};
+use weft_api::monitoring::Problem;
 use weft_api::types::JoinNetwork;
 use weft_ipam::RequestId;
 use weft_wire::NetworkKey;
@@ -23,7 +24,7 @@ use super::record::Reservation;
 use super::{EndpointCommands, check_labels};
 use crate::io::{AttachResult, Outcome};
 use crate::outbox::{Enforce, Save};
-use crate::warning::Warning;
+use crate::warning::outside_scope;
 use crate::{Effect, Failure, ReplyData, Rule, Ticket, convert};
 
 /// The attaches that are under way, by the ticket of the step that each waits for.
@@ -259,13 +260,10 @@ impl EndpointCommands<'_> {
 
     /// Returns the warning for a container that is outside this host's scope. The container is attached all the same,
     /// since an admin may be about to widen the scope.
-    fn outside_scope(&self, attach: &PendingAttach) -> Option<Warning> {
-        Some(Warning::OutsideScope {
-            namespace: self.endpoints.foreign_namespace(attach.container.as_str())?,
-            address: attach.registered.addresses.first()?.addr().to_string(),
-            host: self.mesh.nickname(self.mesh.name()).to_owned(),
-            scope: self.endpoints.scope.as_ref()?.to_string(),
-        })
+    fn outside_scope(&self, attach: &PendingAttach) -> Option<Problem> {
+        let namespace = self.endpoints.foreign_namespace(attach.container.as_str())?;
+        let address = attach.registered.addresses.first()?.addr().to_string();
+        Some(outside_scope(&address, self.mesh.nickname(self.mesh.name()), &namespace, self.endpoints.scope.as_ref()?))
     }
 
     /// Registers the interface of an attach, unless there is none or it is known already. Returns whether it did.

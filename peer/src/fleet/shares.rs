@@ -7,12 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_ipam::{Allocator, BootstrapMode, Digest, Listing};
 use weft_wire::PeerName;
 
 use crate::mesh::Mesh;
 use crate::state::KnownHosts;
-use crate::warning::Warning;
 use crate::{Config, Rule};
 
 /// The time after a start in which other hosts can connect and bring a newer ring.
@@ -104,13 +105,19 @@ impl Shares {
 }
 
 /// Returns a warning for each range in which this host may soon get no address.
-pub(crate) fn warnings(mesh: &Mesh) -> impl Iterator<Item = Warning> {
+pub(crate) fn warnings(mesh: &Mesh) -> impl Iterator<Item = Problem> {
     let lacking = mesh.ipam().iter().filter(|pool| mesh.knows_who_is_down() && pool.lacks_share());
-    lacking.map(|pool| Warning::NoShare { range: pool.pool().to_string() }).chain(stranded_ranges(mesh))
+    let warnings = lacking.map(Allocator::pool).map(|range| {
+        let text = format!(
+            "this host has no share of {range}, so it starts no container there unless the owners are up: bring them back, as `weft network ranges` lists them, or end those that are permanently gone"
+        );
+        Problem::new(Code::NoShare, SubjectKind::Address.named(range), text)
+    });
+    warnings.chain(stranded_ranges(mesh))
 }
 
 /// Returns a warning for each range of which dead hosts hold half, or all that this host does not use.
-fn stranded_ranges(mesh: &Mesh) -> impl Iterator<Item = Warning> {
+fn stranded_ranges(mesh: &Mesh) -> impl Iterator<Item = Problem> {
     mesh.ipam().iter().map(Allocator::status).filter_map(|pool| {
         let (alive, dead): (Vec<&_>, Vec<&_>) = pool.owners.iter().partition(|owner| owner.reachable);
         let held: u128 = dead.iter().map(|owner| owner.addresses).sum();
@@ -119,10 +126,13 @@ fn stranded_ranges(mesh: &Mesh) -> impl Iterator<Item = Warning> {
             pool.active > 0 || mesh.ipam().default_allocator().is_some_and(|first| first.pool() == pool.pool);
         let is_used_up = is_needed && held > 0 && left <= pool.active as u128;
         let is_stranded = is_used_up || (dead.len() >= MANY_DEAD_OWNERS && held >= left);
-        (is_stranded && mesh.knows_who_is_down()).then(|| Warning::RangeStranded {
-            range: pool.pool.to_string(),
-            held,
-            left,
-        })
+        if !is_stranded || !mesh.knows_who_is_down() {
+            return None;
+        }
+        let range = pool.pool;
+        let text = format!(
+            "hosts that are down hold {held} addresses of {range}, and the others only {left}: end those that are permanently gone, as `weft check` says, and invite short-lived hosts with --ephemeral"
+        );
+        Some(Problem::new(Code::RangeStranded, SubjectKind::Address.named(range), text))
     })
 }

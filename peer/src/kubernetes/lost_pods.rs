@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_wire::Subnet;
-
-use crate::warning::Warning;
 
 /// The time for which the API server's record of a pod may lag behind the pod's interface.
 const LOST_POD_GRACE: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ impl LostPods {
 
     /// Returns one warning for each namespace with lost pods, since one `kubectl` command replaces those of a
     /// namespace.
-    pub(super) fn warnings(&self, now: Instant) -> Vec<Warning> {
+    pub(super) fn warnings(&self, now: Instant) -> Vec<Problem> {
         let mut by_namespace: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for ((namespace, name), since) in &self.0 {
             if now.saturating_duration_since(*since) >= LOST_POD_GRACE {
@@ -47,9 +47,12 @@ impl LostPods {
         let mut warnings = Vec::new();
         for (namespace, mut names) in by_namespace {
             names.truncate(MAX_NAMED_PODS);
-            let pods: Vec<String> = names.iter().map(|name| format!("{namespace}/{name}")).collect();
+            let pods = Vec::from_iter(names.iter().map(|name| format!("{namespace}/{name}"))).join(", ");
             let command = format!("kubectl delete pod -n {namespace} {}", names.join(" "));
-            warnings.push(Warning::KubernetesPodsLost { pods: pods.join(", "), command });
+            let text = format!(
+                "running pods have no interface, or an address outside the range: {pods}. Replace them: {command}"
+            );
+            warnings.push(Problem::new(Code::KubernetesPodsLost, SubjectKind::Container.named(pods), text));
         }
         warnings
     }

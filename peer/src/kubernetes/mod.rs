@@ -8,7 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::report;
+use weft_gossip::Kind;
 use weft_gossip::PeerInfo;
 use weft_router::Target;
 use weft_rules::policy::{Namespaces, Policy};
@@ -19,7 +22,7 @@ pub use self::lost_pods::RunningPods;
 use self::nodes::Nodes;
 use crate::mesh::Mesh;
 use crate::state::Sections;
-use crate::warning::Warning;
+use crate::warning::object_subject;
 use crate::{Config, Failure, Now};
 
 /// The state of the cluster as the API server last reported it.
@@ -153,7 +156,7 @@ impl Cluster {
     }
 
     /// Returns the warning that this node gives out no address, if it is fenced because its Node object was deleted.
-    pub(crate) fn fence_warning(&self, mesh: &Mesh) -> Option<Warning> {
+    pub(crate) fn fence_warning(&self, mesh: &Mesh) -> Option<Problem> {
         if !self.nodes.is_fenced() {
             return None;
         }
@@ -207,35 +210,44 @@ impl Cluster {
         self.lost_pods.update(&view.pods, &attached.collect(), &config.ipam.pools, now);
     }
 
-    pub(crate) fn warnings(&self, mesh: &Mesh, config: &Config, now: Now) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, mesh: &Mesh, config: &Config, now: Now) -> Vec<Problem> {
         let Some(view) = &self.view else {
             return Vec::new();
         };
         let mut warnings = Vec::new();
         for (why, (kinds, since)) in &view.faults {
-            warnings.push(Warning::KubernetesSilent {
-                server: view.server.clone(),
-                kinds: kinds.join(", "),
-                seconds: now.since(*since).as_secs(),
-                why: why.clone(),
-            });
+            let text = format!(
+                "the Kubernetes API server {} sent no news of {} for {} s: {why}; the last known state stays in force",
+                view.server,
+                kinds.join(", "),
+                now.since(*since).as_secs()
+            );
+            warnings.push(Problem::of_router(Code::KubernetesSilent, text));
         }
-        if view.are_nodes_current && !view.nodes.contains_key(&view.node) {
-            warnings.push(Warning::KubernetesNodeUnknown { node: view.node.clone() });
+        let node = &view.node;
+        if view.are_nodes_current && !view.nodes.contains_key(node) {
+            let text = format!("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node");
+            warnings.push(Problem::new(Code::KubernetesNodeUnknown, SubjectKind::Host.named(node), text));
         }
         for ClusterPolicy { policy, fault, .. } in &view.policies {
             if let Some(why) = fault {
-                warnings.push(Warning::PolicyNotUnderstood {
-                    id: policy.id.to_string(),
-                    is_of_cluster: policy.id.is_of_cluster(),
-                    why: why.clone(),
-                });
+                let id = &policy.id;
+                let effect = if id.is_of_cluster() {
+                    "such a rule accepts nothing, or denies everything"
+                } else {
+                    "it allows nothing"
+                };
+                let text = format!("the network policy {id} is not understood, so {effect}: {why}");
+                warnings.push(Problem::new(Code::PolicyNotUnderstood, object_subject(Kind::Policy, id), text));
             }
         }
-        if let Ok(server) = view.server.parse::<SocketAddr>()
-            && let Some(range) = config.ipam.pools.iter().find(|range| range.contains(server.ip().into()))
+        if let Ok(server) = view.server.parse::<SocketAddr>().map(|server| server.ip())
+            && let Some(range) = config.ipam.pools.iter().find(|range| range.contains(server.into()))
         {
-            warnings.push(Warning::KubernetesRange { range: range.to_string(), server: server.ip() });
+            let text = format!(
+                "the range of pods, {range}, contains {server} of the cluster's Services, so pods reach no Service: set the chart's value `ranges`, or --ipalloc-range, to the cluster's pod range"
+            );
+            warnings.push(Problem::new(Code::KubernetesRange, SubjectKind::Address.named(range), text));
         }
         warnings.extend(self.nodes.warning(view, mesh));
         warnings.extend(self.lost_pods.warnings(now.instant));

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tracing::info;
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_ipam::{Allocator, Listing};
 use weft_wire::PeerName;
 
@@ -20,7 +22,7 @@ use super::ClusterView;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::Sections;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 use crate::{Config, Rule};
 
 /// The time for which all listed nodes must have been reachable before this node ends its fence or takes a
@@ -160,7 +162,7 @@ impl Nodes {
     }
 
     /// Returns a warning if this node, or the takeover of a deleted one, waits for unreachable nodes.
-    pub(super) fn warning(&self, view: &ClusterView, mesh: &Mesh) -> Option<Warning> {
+    pub(super) fn warning(&self, view: &ClusterView, mesh: &Mesh) -> Option<Problem> {
         let unreachable = self.unreachable_nodes(view, &mesh.reachable());
         let awaited = join_names(unreachable.iter().copied());
         if self.is_fenced {
@@ -170,14 +172,21 @@ impl Nodes {
             } else {
                 format!("each of these nodes is reachable again or deleted: {awaited}")
             };
-            return Some(Warning::KubernetesNodeDeleted { node: view.node.clone(), awaited });
+            let node = &view.node;
+            let text = format!(
+                "the node {node} was deleted from the Kubernetes cluster, so another node may have taken its addresses over: it gives out no address until {awaited}"
+            );
+            return Some(Problem::new(Code::KubernetesNodeDeleted, SubjectKind::Host.named(node), text));
         }
         if unreachable.is_empty() || self.departed.is_empty() {
             return None;
         }
         let deleted =
             join_names(self.departed.keys().filter_map(|peer| self.node_of_peer.get(peer)).map(String::as_str));
-        Some(Warning::KubernetesTakeoverWaits { deleted, awaited })
+        let text = format!(
+            "the addresses of the deleted node {deleted} are not taken over while {awaited} is unreachable: bring each such node back or delete it, or run `weft host remove` for the deleted node on one host"
+        );
+        Some(Problem::new(Code::KubernetesNodeDeleted, SubjectKind::Host.named(deleted), text))
     }
 
     fn set_node(&mut self, peer: PeerName, node: &str) {

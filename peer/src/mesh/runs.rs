@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tracing::{error, info};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_gossip::{PeerInfo, UNREACHABLE_TIMEOUT};
 use weft_wire::PeerName;
-
-use crate::warning::Warning;
 
 /// The silence after which another router with this peer's name is considered gone. A router that is holding off
 /// rejoins the mesh after a minute, and then learns of the other within seconds.
@@ -38,8 +38,17 @@ pub struct Duplicate {
 
 impl Duplicate {
     /// Returns a warning that explains the conflict and what to do.
-    pub(crate) fn warning(&self) -> Warning {
-        Warning::NameClash { other: self.description.clone(), started_first: self.started_first }
+    pub(crate) fn warning(&self) -> Problem {
+        let other = &self.description;
+        let effect = if self.started_first {
+            "this one started first and stays on the mesh"
+        } else {
+            "that one started first, so this one keeps off the mesh; its own containers still reach each other"
+        };
+        let text = format!(
+            "name clash with {other}, another host with this peer's name: {effect}. Give one of them another --name, or run `weft reset --identity` on the one whose disk is a copy"
+        );
+        Problem::of_router(Code::NameClash, text)
     }
 }
 

@@ -27,6 +27,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_api::{Cidr, ContainerId};
 use weft_gossip::{Entry, Kind, Revision, Topic};
 use weft_rules::gateway::Gateway;
@@ -43,7 +45,7 @@ use crate::mesh::Mesh;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, Sections, SharedState, State, TrustState};
 use crate::time::max_peer_timestamp;
-use crate::warning::Warning;
+use crate::warning::object_subject;
 use crate::{Failure, Now, Ticket};
 
 /// The most objects that are named in warnings of one kind, so that the status stays short.
@@ -657,19 +659,15 @@ impl Objects {
 
     /// Returns warnings about changes that were overruled, objects that cannot be decoded, and objects that only other
     /// hosts have.
-    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Problem> {
         let lost = self.overruled.iter().map(|(kind, id)| overruled(*kind, id));
         let not_understood = self.sets.iter().flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
         let missing = self.publishers.iter().flat_map(|(kind, publishers)| {
             let unknown = publishers.objects().filter(|(_, id)| !self.set(*kind).knows(id));
-            unknown.map(move |(peer, id)| Warning::ObjectMissing {
-                host: mesh.nickname(peer).to_owned(),
-                kind: *kind,
-                id: id.to_owned(),
-            })
+            unknown.map(move |(peer, id)| only_on_other_host(*kind, id, mesh.nickname(peer)))
         });
         let dropped = self.dropped.iter().filter(|(kind, id)| !self.set(*kind).knows(id));
-        lost.chain(dropped.map(|(kind, id)| Warning::ObjectDropped { object: format!("{kind} {id}") }))
+        lost.chain(dropped.map(|(kind, id)| unsigned(*kind, id)))
             .take(MAX_OBJECT_WARNINGS)
             .chain(not_understood.take(MAX_OBJECT_WARNINGS))
             .chain(missing.take(MAX_OBJECT_WARNINGS))
@@ -725,12 +723,32 @@ fn downcast<T: Object>(stored: &Stored) -> Option<Arc<T>> {
     stored.object.as_ref()?.value.clone().downcast().ok()
 }
 
-fn overruled(kind: Kind, id: &str) -> Warning {
-    Warning::ChangeLost { kind, id: id.to_owned() }
+fn overruled(kind: Kind, id: &str) -> Problem {
+    let text = format!(
+        "a change of the {kind} {id} is lost: it was also changed on a host that had not received that change, and the later change wins. Apply the one that you want"
+    );
+    Problem::new(Code::ChangeLost, object_subject(kind, id), text)
 }
 
-fn undecodable(kind: Kind, id: &str) -> Warning {
-    Warning::ObjectNotUnderstood { kind, id: id.to_owned() }
+fn unsigned(kind: Kind, id: &str) -> Problem {
+    let text = format!(
+        "the {kind} {id} was dropped here, because the present network key and admins have not signed it: apply it again on an admin host, or run `weft restart` here if it is to stay dropped"
+    );
+    Problem::new(Code::ChangeLost, object_subject(kind, id), text)
+}
+
+fn undecodable(kind: Kind, id: &str) -> Problem {
+    let text = format!(
+        "the {kind} {id} was changed by a later release of weft and is not understood, so this host goes on without that change: upgrade it"
+    );
+    Problem::new(Code::ObjectNotUnderstood, object_subject(kind, id), text)
+}
+
+fn only_on_other_host(kind: Kind, id: &str, host: &str) -> Problem {
+    let text = format!(
+        "{host} has the {kind} {id}, for which there is no room here, or which was removed long ago: remove it there, or apply it again"
+    );
+    Problem::new(Code::ObjectMissing, object_subject(kind, id), text)
 }
 
 #[cfg(test)]

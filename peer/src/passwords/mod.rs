@@ -20,6 +20,7 @@ mod table;
 use std::time::Instant;
 
 use tracing::info;
+use weft_api::monitoring::Problem;
 use weft_api::types as api;
 use weft_gossip::{Entry, PasswordEntry, SecretKey, Topic};
 use weft_router::Psk;
@@ -38,7 +39,6 @@ use crate::outbox::Outbox;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, PasswordState, Sections, State};
 use crate::time::max_peer_timestamp;
-use crate::warning::Warning;
 use crate::{Config, Failure, Now, Rule, Ticket};
 
 /// The network's passwords, and the commands that are about to change them.
@@ -57,7 +57,7 @@ impl Passwords {
     }
 
     /// Returns a warning if the `given` password has been removed from the network.
-    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Warning> {
+    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Problem> {
         self.table.warning_if_removed(given)
     }
 

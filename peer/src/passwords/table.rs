@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_router::Psk;
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
 use crate::state::{DisplacedPasswords, PasswordHistory, PasswordState, key_from_hex};
-use crate::warning::Warning;
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 pub(crate) const MAX_PASSWORDS: usize = 32;
@@ -100,12 +101,15 @@ impl PasswordTable {
     }
 
     /// Returns a warning if the `given` password is no longer valid.
-    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Warning> {
+    pub(crate) fn warning_if_removed(&self, given: Option<&Psk>) -> Option<Problem> {
         let id = given?.id().to_string();
         if self.is_live(&id) {
             return None;
         }
-        Some(Warning::PasswordReplaced { id })
+        let text = format!(
+            "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
+        );
+        Some(Problem::of_router(Code::PasswordReplaced, text))
     }
 
     /// Returns the keys of the valid passwords. The oldest comes first, since most peers know it.

@@ -10,7 +10,6 @@ mod links;
 mod warnings;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, Subject, SubjectKind};
@@ -32,39 +31,16 @@ pub fn find_problems(survey: &Survey) -> Vec<Problem> {
     problems
 }
 
-/// Returns how long a problem must last to be more than a step of an ordinary start or deployment on a busy host.
-#[expect(clippy::wildcard_enum_match_arm, reason = "no healthy network has the other problems")]
-pub fn settling_time(problem: &Problem) -> Duration {
-    Duration::from_secs(match Code::from_label(&problem.code) {
-        Code::Handshake
-        | Code::Duplicate
-        | Code::AwaitingKey
-        | Code::AwaitingHeartbeat
-        | Code::AwaitingSync
-        | Code::AwaitingPeer
-        | Code::Relayed
-        | Code::PathMtu
-        | Code::NoFastDatapath
-        | Code::AddressAwaited => 3,
-        Code::NamesDiffer | Code::ObjectsDiffer => 5,
-        Code::Service | Code::Gateway | Code::NoShare | Code::ProjectFilesDiffer => 10,
-        Code::ServicesUnreached | Code::GatewayUnused => 15,
-        _ => 0,
-    })
-}
-
 /// Returns the id of the problem that a host does not answer, for whatever reason.
 pub(crate) fn id_of_silence(host: PeerName) -> String {
     id(Code::HostDown, &SubjectKind::Host.named(host))
 }
 
 pub(crate) fn problem(code: Code, subject: Subject, hosts: Vec<String>, text: String) -> Problem {
-    let mut problem = Problem::default();
-    problem.id = id(code, &subject);
-    code.label().clone_into(&mut problem.code);
-    problem.subject = Some(subject);
+    let id = id(code, &subject);
+    let mut problem = Problem::new(code, subject, text);
+    problem.id = id;
     problem.hosts = hosts;
-    problem.problem = text;
     problem
 }
 

@@ -5,7 +5,7 @@ use weft_api::report::{Connection, ConnectionState, Overlay, TargetStatus};
 use weft_api::survey::{Silence, Silent};
 
 use super::*;
-use crate::warning::{HostWarning, Warning};
+use crate::warning::too_old;
 
 fn peer(n: u8) -> PeerName {
     format!("02:00:00:00:00:{n:02x}").parse().unwrap()
@@ -59,7 +59,7 @@ fn a_host_that_is_too_old_is_one_problem_with_the_upgrade_step() {
     survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::TooOld });
     for is_warned_of in [false, true] {
         if is_warned_of {
-            warn(&mut survey.hosts[0], &Warning::TooOld { peer: peer(9), host: "host9".to_owned() });
+            warn(&mut survey.hosts[0], &too_old(peer(9), "host9"));
         }
         let [found] = &find_problems(&survey)[..] else { panic!("not one problem") };
         assert_eq!(found.code, "version");
@@ -124,7 +124,7 @@ fn each_fault_is_named_once_with_its_remedy() {
         (
             |s| {
                 for host in &mut s.hosts[1..] {
-                    warn(host, &Warning::Host(HostWarning::Resolver("it has stopped".to_owned())));
+                    warn(host, &Problem::of_router(Code::Resolver, "it has stopped"));
                 }
             },
             &["host2", "host3"],
@@ -220,13 +220,14 @@ fn hosts_without_a_connection_are_no_fault_in_a_large_mesh() {
     assert_eq!(find_problems(&survey), []);
 }
 
-fn warn(host: &mut Host, warning: &Warning) {
+fn warn(host: &mut Host, warning: &Problem) {
     host.warnings.push(warning.to_string());
     host.codes.warnings.push(warning.diagnosis());
 }
 
-fn service_warning(name: &str, why: &str, caused_by: Option<PeerName>) -> Warning {
-    Warning::Service { name: name.to_owned(), why: why.to_owned(), caused_by }
+fn service_warning(name: &str, why: &str, caused_by: Option<PeerName>) -> Problem {
+    let subject = SubjectKind::Object.named(format!("service {name}"));
+    Problem::new(Code::Service, subject, format!("service {name}: {why}")).caused_by(caused_by)
 }
 
 fn ids(survey: &Survey) -> Vec<String> {
@@ -248,8 +249,11 @@ fn each_service_is_one_problem_whatever_its_name_and_the_words() {
 fn the_lost_pods_of_each_node_are_a_problem_that_ends_with_its_command() {
     let mut survey = three();
     for (host, pod) in survey.hosts.iter_mut().zip(["a", "b"]) {
-        let command = format!("kubectl delete pod {pod}");
-        warn(host, &Warning::KubernetesPodsLost { pods: format!("default/{pod}"), command });
+        let text = format!("replace them: kubectl delete pod {pod}");
+        warn(
+            host,
+            &Problem::new(Code::KubernetesPodsLost, SubjectKind::Container.named(format!("default/{pod}")), text),
+        );
     }
     let problems = find_problems(&survey);
     let commands: Vec<_> = problems.iter().map(|found| found.problem.rsplit(": ").next().unwrap()).collect();
@@ -267,7 +271,7 @@ fn a_dead_host_takes_in_its_consequences_and_its_successor() {
 
     warn(
         &mut survey.hosts[0],
-        &Warning::Predecessor { peer: peer(9), host: "host9".to_owned(), remedy: String::new() },
+        &Problem::new(Code::HostDown, SubjectKind::Host.named(peer(9)), "another host called host9 is down"),
     );
     assert_eq!(ids(&survey), [id_of_silence(peer(9))]);
 }
@@ -279,7 +283,7 @@ fn a_missing_name_keeps_its_id_while_others_come_and_a_resolvers_warning_does_no
         for (host, names) in survey.hosts.iter_mut().zip([usual, odd, usual]) {
             host.names = names.to_owned();
         }
-        warn(&mut survey.hosts[0], &Warning::Host(HostWarning::Resolver("it has stopped".to_owned())));
+        warn(&mut survey.hosts[0], &Problem::of_router(Code::Resolver, "it has stopped"));
         ids(&survey)
     });
     assert!(first.len() == 2 && first == same && first != other);

@@ -5,13 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_gossip::PeerInfo;
 use weft_ipam::Subnet;
 
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 
 /// Returns one warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
-pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Warning> {
+pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Problem> {
     let mut foreign = BTreeMap::<(Subnet, Subnet), Vec<&str>>::new();
     for peer in peers {
         let ranges = peer.ranges.iter();
@@ -30,8 +32,11 @@ pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a Peer
             hosts.truncate(MAX_NAMED);
             hosts.push("…");
         }
-        let hosts = hosts.into_iter().map(str::to_owned).collect();
-        warnings.push(Warning::RangeDiffers { hosts, theirs: theirs.to_string(), ours: own.to_string() });
+        let text = format!(
+            "the default range is {theirs} on {} and {own} here, so containers there and here do not reach each other: launch all hosts with the same --ipalloc-range; if they are meant to differ, add {theirs} at the end of this host's",
+            hosts.join(", ")
+        );
+        warnings.push(Problem::of_router(Code::RangeDiffers, text));
     }
     warnings
 }

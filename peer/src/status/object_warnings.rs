@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::service::NAME_LABEL;
+use weft_gossip::Kind;
 use weft_rules::Subject;
 use weft_rules::gateway::{Gateway, rank};
 use weft_rules::manifest::OutsideName;
@@ -13,36 +16,39 @@ use super::Status;
 use crate::Object;
 use crate::gateways::floating;
 use crate::objects::service::shared_port;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::{MAX_NAMED, object_subject};
 
 /// The hosts that are down, with their nicknames.
 type DownHosts = BTreeMap<PeerName, String>;
 
 impl Status<'_> {
     /// Returns warnings about faulty gateways, and about containers that lack their gateway routes.
-    pub(super) fn gateway_warnings(&self) -> Vec<Warning> {
+    pub(super) fn gateway_warnings(&self) -> Vec<Problem> {
         let down = self.down_hosts();
         let mut warnings = Vec::new();
         for gateway in &self.derived.selectors.gateways {
             let errors = self.gateways.errors(gateway, self.mesh);
             if !errors.is_empty() {
                 let caused_by = sole_cause(&gateway_causes(gateway, &down), &errors);
-                warnings.push(Warning::Gateway { name: gateway.id(), why: errors.join("; "), caused_by });
+                let subject = object_subject(Kind::Gateway, gateway.id());
+                let text = format!("gateway {}: {}", gateway.id(), errors.join("; "));
+                warnings.push(Problem::new(Code::Gateway, subject, text).caused_by(caused_by));
             }
         }
         for (container, why) in self.container_errors(Subject::Routes) {
-            warnings.push(Warning::GatewayUnused { container, why });
+            let text = format!("the container {container} does not use its gateway: {why}");
+            warnings.push(Problem::new(Code::GatewayUnused, SubjectKind::Container.named(container), text));
         }
         warnings
     }
 
     /// Returns warnings about faulty services, and about local clients that do not reach services.
-    pub(super) fn service_warnings(&self) -> Vec<Warning> {
+    pub(super) fn service_warnings(&self) -> Vec<Problem> {
         let services = &self.derived.selectors.services;
         let mut warnings = Vec::new();
         for service in services {
             if let Some(why) = address_conflict_warning(service, services.iter()) {
-                warnings.push(Warning::ServiceAddressTaken { name: service.id(), why });
+                warnings.push(Problem::new(Code::Service, object_subject(Kind::Service, service.id()), why));
             }
         }
         warnings.extend(self.service_client_warnings());
@@ -64,32 +70,40 @@ impl Status<'_> {
             }
             if !errors.is_empty() {
                 let caused_by = sole_cause(&causes, &errors);
-                warnings.push(Warning::Service { name: service.id(), why: errors.join("; "), caused_by });
+                let subject = object_subject(Kind::Service, service.id());
+                let text = format!("service {}: {}", service.id(), errors.join("; "));
+                warnings.push(Problem::new(Code::Service, subject, text).caused_by(caused_by));
             }
         }
         warnings
     }
 
     /// Finds the services that publish one port, as two admins can bring about during a partition.
-    fn port_clashes(&self) -> impl Iterator<Item = Warning> {
+    fn port_clashes(&self) -> impl Iterator<Item = Problem> {
         let published = self.derived.selectors.services.iter().filter(|service| service.publication().is_some());
         published.clone().enumerate().filter_map(move |(index, service)| {
             published.clone().skip(index + 1).find_map(|other| {
-                Some(Warning::PortClash { port: shared_port(service, other)?, names: [service.id(), other.id()] })
+                let port = shared_port(service, other)?;
+                let text = format!(
+                    "the services {} and {} both publish {port}, and only one of them gets its connections: publish another port for one",
+                    service.id(),
+                    other.id()
+                );
+                Some(Problem::new(Code::PortClash, object_subject(Kind::Service, service.id()), text))
             })
         })
     }
 
     /// Finds the services, and the labels of local containers, that claim the name of something outside.
-    fn taken_names(&self) -> impl Iterator<Item = Warning> {
+    fn taken_names(&self) -> impl Iterator<Item = Problem> {
         let added = self.objects.all::<Service>().filter_map(|service| {
             let name = self.objects.get::<OutsideName>(&service.spec().name)?.id();
-            Some(Warning::NameTaken { name, claimant: "the service of that name".to_owned() })
+            Some(name_taken(&name, "the service of that name"))
         });
         let declared = self.containers.local().filter_map(|container| {
             let name = self.objects.get::<OutsideName>(container.labels.as_ref()?.get(NAME_LABEL)?)?.id();
             let container = self.name_or_address(*container.addresses.first()?);
-            Some(Warning::NameTaken { name, claimant: format!("the service that {container} declares") })
+            Some(name_taken(&name, &format!("the service that {container} declares")))
         });
         added.chain(declared)
     }
@@ -132,4 +146,11 @@ fn publication_causes(service: &Service, down: &DownHosts) -> Vec<PeerName> {
 fn down_among(hosts: &[String], down: &DownHosts) -> Vec<PeerName> {
     let named = down.iter().filter(|(host, nickname)| !hosts.is_empty() && rank(hosts, **host, nickname).is_some());
     named.map(|(host, _)| *host).collect()
+}
+
+fn name_taken(name: &str, claimant: &str) -> Problem {
+    let text = format!(
+        "the name {name} leads to the addresses that an admin has given it, and not to {claimant}: rename the service, or remove the name with `weft dns remove ADDRESS --name {name}`"
+    );
+    Problem::new(Code::NameTaken, SubjectKind::Name.named(name), text)
 }

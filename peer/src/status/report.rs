@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft_api::codes::{Code, Codes, Diagnosis};
+use weft_api::monitoring::Problem;
 use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::ClaimKind;
@@ -10,7 +11,6 @@ use weft_wire::PeerName;
 
 use super::Status;
 use crate::convert::{self, Diagnosed, RemedySettings};
-use crate::warning::Warning;
 use crate::{DatapathChanges, Now};
 
 /// The maximum number of connections, targets, waiting containers and warnings in a survey's answer, so that it fits
@@ -55,7 +55,7 @@ impl Status<'_> {
         report.policies = self.derived.selectors.policies.len();
         report.unlabelled = unlabelled.map(|interface| interface.container.to_string()).collect();
         report.kubernetes = self.cluster.report();
-        report.warnings = warnings.iter().map(Warning::to_string).collect();
+        report.warnings = warnings.iter().map(Problem::to_string).collect();
         report.codes = codes(&warnings, connection_diagnoses, target_diagnoses);
         if let Some(why) = self.outbox.disk.failure() {
             self.mark_blocked_by_disk(&mut report, why);
@@ -129,7 +129,7 @@ impl Status<'_> {
         host.pending = pending.take(MAX_SURVEY_ITEMS).collect();
         host.targets = truncate_for_survey(targets);
         host.connections = truncate_for_survey(connections);
-        host.warnings = warnings.iter().map(Warning::to_string).collect();
+        host.warnings = warnings.iter().map(Problem::to_string).collect();
         host.codes = codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses));
         host.codes.load = Some(self.upkeep.load);
         host
@@ -302,9 +302,9 @@ impl Status<'_> {
     }
 }
 
-fn codes(warnings: &[Warning], connections: Vec<Option<Diagnosis>>, targets: Vec<Option<Diagnosis>>) -> Codes {
+fn codes(warnings: &[Problem], connections: Vec<Option<Diagnosis>>, targets: Vec<Option<Diagnosis>>) -> Codes {
     let mut codes = Codes::default();
-    codes.warnings = warnings.iter().map(Warning::diagnosis).collect();
+    codes.warnings = warnings.iter().map(Problem::diagnosis).collect();
     codes.connections = connections;
     codes.targets = targets;
     codes

@@ -5,13 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_rules::policy::{Container, ContainerList};
 use weft_rules::service::balance;
 
 use super::Status;
 use super::descriptions::no_backend_error;
 use crate::convert;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 
 /// The use of a subnet from which it is a problem.
 const FULL_PERCENT: u128 = 90;
@@ -20,7 +22,7 @@ const STARTING: &str = "starting";
 
 impl Status<'_> {
     /// Returns a warning for each subnet in use here that is nearly full.
-    pub(super) fn full_subnets(&self) -> Vec<Warning> {
+    pub(super) fn full_subnets(&self) -> Vec<Problem> {
         let held: Vec<Cidr> = self.mesh.ipam().holders().map(|(_, addr, prefix)| convert::cidr(addr, prefix)).collect();
         let lists = Vec::from_iter(self.mesh.macs().bindings().by_location());
         let of_objects = self.objects.addresses().chain(self.services.addresses(self.containers));
@@ -37,11 +39,14 @@ impl Status<'_> {
             lists.iter().flat_map(|list| list.iter().map(|(_, addr, _)| *addr)).chain(own).collect();
         let warnings = subnets.into_iter().filter_map(|subnet| {
             let used = all.range(subnet.addr()..).take_while(|addr| subnet.contains(**addr)).count();
-            is_full(subnet, used).then(|| Warning::RangeFull {
-                subnet: subnet.to_string(),
-                used,
-                size: capacity(subnet),
-            })
+            if !is_full(subnet, used) {
+                return None;
+            }
+            let size = capacity(subnet);
+            let text = format!(
+                "{used} of the {size} addresses of {subnet} are in use, and no container starts there without a free one: detach some, or add a range with --ipalloc-range"
+            );
+            Some(Problem::new(Code::RangeFull, SubjectKind::Address.named(subnet), text))
         });
         warnings.take(MAX_NAMED).collect()
     }

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use weft_api::codes::Code;
 use weft_api::docker_ports::PortRange;
 use weft_api::gateway::Carrier;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::policy::{HostAddresses, Source};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_rules::gateway::Gateway;
@@ -18,7 +20,7 @@ use weft_wire::PeerName;
 use super::Status;
 use crate::gateways::floating;
 use crate::state::ServiceRecord;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 use crate::{DrainProgress, time};
 use crate::{SurveyDetails, services};
 
@@ -159,7 +161,7 @@ impl Status<'_> {
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
             outside: self.outside(),
-            error: self.policy_warning().as_ref().map(Warning::to_string),
+            error: self.policy_warning().as_ref().map(Problem::to_string),
         }
     }
 
@@ -201,33 +203,40 @@ impl Status<'_> {
                 self.containers,
                 self.mesh,
             ),
-            errors: self.service_client_warnings().iter().map(Warning::to_string).collect(),
+            errors: self.service_client_warnings().iter().map(Problem::to_string).collect(),
         }
     }
 
     /// Returns a warning if policies are not in force on this host, or if some allow nothing because the kernel refused
     /// them.
-    pub(super) fn policy_warning(&self) -> Option<Warning> {
+    pub(super) fn policy_warning(&self) -> Option<Problem> {
         if let Some(why) = self.kernel.error(Part::Policies, &Subject::Host) {
-            return Some(Warning::PoliciesNotInForce { why: why.to_owned() });
+            let text = format!("policies are not in force on this host: {why}");
+            return Some(Problem::of_router(Code::PoliciesNotInForce, text));
         }
         let closed: Vec<_> = self.kernel.object_errors(Part::Policies).collect();
         let (_, why) = closed.first()?;
-        let names = closed.iter().take(MAX_NAMED).map(|(name, _)| (*name).to_owned()).collect();
-        Some(Warning::PoliciesClosed { names, has_more: closed.len() > MAX_NAMED, why: (*why).to_owned() })
+        let names = Vec::from_iter(closed.iter().take(MAX_NAMED).map(|(name, _)| *name)).join(", ");
+        let more = if closed.len() > MAX_NAMED { ", and more" } else { "" };
+        let text = format!(
+            "these policies allow nothing on this host until they are changed or its kernel takes them: {names}{more} ({why})"
+        );
+        Some(Problem::of_router(Code::PoliciesClosed, text))
     }
 
     /// Returns a warning for each local container, and for the host itself, that does not reach services.
-    pub(super) fn service_client_warnings(&self) -> Vec<Warning> {
+    pub(super) fn service_client_warnings(&self) -> Vec<Problem> {
         if self.derived.selectors.services.is_empty() {
             return Vec::new();
         }
         let mut warnings = Vec::new();
         for (container, why) in self.container_errors(Subject::Services) {
-            warnings.push(Warning::ContainerWithoutServices { container, why });
+            let text = format!("the container {container} does not reach services: {why}");
+            warnings.push(Problem::new(Code::ServicesUnreached, SubjectKind::Container.named(container), text));
         }
         if let Some(why) = self.kernel.error(Part::Services, &Subject::Host) {
-            warnings.push(Warning::HostWithoutServices { why: why.to_owned() });
+            let text = format!("this host itself does not reach services: {why}");
+            warnings.push(Problem::of_router(Code::ServicesUnreached, text));
         }
         warnings
     }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::report::{ConnectionState, Reach};
 use weft_ipam::Allocator;
 use weft_router::{Reason, Target, TargetState};
@@ -13,7 +15,7 @@ use weft_wire::weave;
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
-use crate::warning::{MAX_NAMED, Warning};
+use crate::warning::{DNS_DOMAIN, MAX_NAMED, too_old};
 use crate::{Duplicate, Now, fleet};
 
 /// The time for which the disk of a Kubernetes node may fail before the node is reported as not ready.
@@ -37,61 +39,69 @@ impl Status<'_> {
             return Some("no lease: too few electors acknowledge what this host owns".to_owned());
         }
         // A node cannot tell whose fault it is if it reaches no other.
-        let is_alone = !self.cluster.is_node() && self.lost_peers(now).contains(&Warning::Alone);
-        if is_alone { Some(Warning::Alone.to_string()) } else { None }
+        if self.cluster.is_node() {
+            return None;
+        }
+        self.lost_peers(now).into_iter().find(|lost| lost.code() == Code::Alone).map(|alone| alone.problem)
     }
 
     /// Returns warnings about neighbours whose paths are worse than they should be.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons are not about paths that frames take")]
-    pub(super) fn impaired_links(&self) -> Vec<Warning> {
+    pub(super) fn impaired_links(&self) -> Vec<Problem> {
         let mut without_udp = Vec::new();
         let mut warnings = Vec::new();
         for connection in self.mesh.router().connections() {
             let (Some((peer, _)), Some(reason)) = (connection.peer, connection.reason) else {
                 continue;
             };
-            let why = reason.primary().to_string();
-            match reason.primary() {
-                Reason::UdpBlocked(_) => without_udp.push(peer),
-                Reason::Lossy | Reason::LongDatagramsDropped => {
-                    warnings.push(Warning::Lossy { host: self.display_name(peer), why });
+            let code = match reason.primary() {
+                Reason::UdpBlocked(_) => {
+                    without_udp.push(peer);
+                    continue;
                 }
-                Reason::OnBackup(_) => warnings.push(Warning::OnBackup { host: self.display_name(peer), why }),
-                Reason::TcpBlocked(_) => warnings.push(Warning::TcpBlocked { host: self.display_name(peer), why }),
-                _ => {}
-            }
+                Reason::Lossy | Reason::LongDatagramsDropped => Code::Lossy,
+                Reason::OnBackup(_) => Code::OnBackup,
+                Reason::TcpBlocked(_) => Code::TcpBlocked,
+                _ => continue,
+            };
+            let host = self.display_name(peer);
+            let text = format!("the link to {host} is impaired: {}", reason.primary());
+            warnings.push(Problem::new(code, SubjectKind::Host.named(host), text));
         }
         warnings.truncate(MAX_NAMED);
         if !without_udp.is_empty() {
             let hosts = self.mesh.display_names(without_udp.into_iter().take(MAX_NAMED));
-            warnings.insert(0, Warning::UdpBlocked { hosts, port: self.config.mesh.port });
+            let port = self.config.mesh.port;
+            let text = format!(
+                "UDP does not pass between this host and {}, so frames take TCP or a detour, which is slower: open UDP port {port} both ways",
+                hosts.join(", ")
+            );
+            warnings.insert(0, Problem::of_router(Code::UdpBlocked, text));
         }
         warnings
     }
 
     /// Returns warnings about the lost peers, and then about the other hosts that are down.
-    pub(super) fn missing_hosts(&self, now: Now) -> Vec<Warning> {
+    pub(super) fn missing_hosts(&self, now: Now) -> Vec<Problem> {
         let mut warnings = self.lost_peers(now);
         let peers = self.mesh.down();
         let mut down: Vec<_> = self.mesh.display_names(peers.iter().copied()).into_iter().zip(peers).collect();
-        down.retain(|(down, _)| {
-            !warnings.iter().any(|lost| matches!(lost, Warning::NotConnected { host, .. } if host == down))
-        });
+        down.retain(|(down, _)| warnings.iter().all(|lost| lost.other_host.as_ref() != Some(down)));
         down.sort();
         let unnamed = down.len().saturating_sub(MAX_NAMED);
-        warnings.extend(
-            down.into_iter()
-                .take(MAX_NAMED)
-                .map(|(host, peer)| Warning::HostDown { remedy: self.trust_report().remedy(peer, &host), host }),
-        );
+        for (host, peer) in down.into_iter().take(MAX_NAMED) {
+            let remedy = self.trust_report().remedy(peer, &host);
+            warnings.push(Problem::of_host(Code::HostDown, &host, format!("{host} is down or unreachable; {remedy}")));
+        }
         if unnamed > 0 {
-            warnings.push(Warning::MoreHostsDown { count: unnamed });
+            let text = format!("so are {unnamed} more: `weft host list` names them");
+            warnings.push(Problem::of_router(Code::MoreHostsDown, text));
         }
         warnings
     }
 
     /// Returns warnings about the peers that should be connected but that no frames reach, each with the reason.
-    fn lost_peers(&self, now: Now) -> Vec<Warning> {
+    fn lost_peers(&self, now: Now) -> Vec<Problem> {
         let (connections, _) = self.connections(now);
         let targets = self.mesh.router().targets();
         // A dial of a host that is down says no more than that, unless this host reaches nobody.
@@ -160,10 +170,11 @@ impl Status<'_> {
 
         let mut warnings = Vec::new();
         if !lost.is_empty() && connections.iter().all(|connection| connection.state != ConnectionState::Established) {
-            warnings.push(Warning::Alone);
+            let text = "no peer is connected: containers of this host reach only each other";
+            warnings.push(Problem::of_router(Code::Alone, text));
         }
         for (host, why) in lost.into_iter().take(MAX_NAMED) {
-            warnings.push(Warning::NotConnected { host: host.clone(), why });
+            warnings.push(Problem::of_host(Code::NotConnected, host, format!("{host} is not connected: {why}")));
         }
         warnings
     }
@@ -198,10 +209,10 @@ impl Status<'_> {
     }
 
     /// Returns the warnings about this host, other than missing connections.
-    pub(super) fn own_warnings(&self, now: Now) -> Vec<Warning> {
+    pub(super) fn own_warnings(&self, now: Now) -> Vec<Problem> {
         let mesh = self.mesh;
         let selectors = &self.derived.selectors;
-        let mut warnings = self.warnings.lasting.clone();
+        let mut warnings = Vec::from_iter(self.warnings.lasting().cloned());
         for part in
             [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges, Part::Fence, Part::Published]
         {
@@ -218,7 +229,7 @@ impl Status<'_> {
         warnings.extend(self.containers.compose_services.warnings(&self.containers.project_networks, self.homes, mesh));
         let blocked =
             self.networks.docker_bridges().filter(|bridge| bridge.is_routed && bridge.docker.keeps_ports_apart);
-        warnings.extend(blocked.map(|bridge| Warning::PortsKeptApart { network: bridge.docker.network }));
+        warnings.extend(blocked.map(|bridge| ports_kept_apart(&bridge.docker.network)));
         warnings.extend(
             self.config.dns.as_ref().and_then(|dns| projects::warning(&self.containers.endpoints, mesh, &dns.domain)),
         );
@@ -227,7 +238,7 @@ impl Status<'_> {
         warnings.extend(self.gateway_warnings());
         warnings.extend(self.service_warnings());
         let throttled = self.container_errors(Subject::Floods).take(MAX_NAMED);
-        warnings.extend(throttled.map(|(container, rate)| Warning::Throttled { container, rate }));
+        warnings.extend(throttled.map(|(container, rate)| floods_throttled(&container, &rate)));
         warnings.extend(self.full_subnets());
         warnings.extend(self.warnings.full_mac_table(mesh, now.instant));
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
@@ -237,15 +248,23 @@ impl Status<'_> {
         }
         warnings.extend(self.trust_report().warnings(self.config));
         warnings.extend(self.scope_warnings());
-        warnings.extend(self.config.copied_state.clone().map(|path| Warning::StateCopied { path }));
+        if let Some(path) = &self.config.copied_state {
+            let text = format!(
+                "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
+            );
+            warnings.push(Problem::of_router(Code::StateCopied, text));
+        }
         warnings.extend(mesh.duplicate().map(Duplicate::warning));
-        warnings.extend(self.outbox.disk.failure().map(|why| Warning::StateUnwritable { why: why.to_owned() }));
+        if let Some(why) = self.outbox.disk.failure() {
+            let text = format!("the state cannot be written, so no address is given out: {why}");
+            warnings.push(Problem::of_router(Code::StateUnwritable, text));
+        }
         warnings.extend(self.mesh_warnings(now));
         warnings
     }
 
     /// Returns warnings about other hosts whose own addresses this host routes to containers, because it is attached.
-    fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<Warning> {
+    fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<Problem> {
         let exposed = self.exposure.cidrs();
         if exposed.is_empty() {
             return Vec::new();
@@ -259,59 +278,90 @@ impl Status<'_> {
         for address in in_use.map(|address| address.ip()).chain(dialled) {
             let addr = address.to_canonical();
             if let Some(own) = exposed.iter().find(|own| own.contains(addr)) {
-                warnings.insert(Warning::HostInExposedSubnet { address: addr, subnet: own.subnet().to_string() });
+                let subnet = own.subnet();
+                let text = format!(
+                    "the host at {addr} is inside {subnet}, which this host routes to containers because it is attached: run `weft detach --host`, or give all hosts another --ipalloc-range"
+                );
+                warnings.insert(Problem::new(Code::HostInExposedSubnet, SubjectKind::Address.named(subnet), text));
             }
         }
         warnings.into_iter().take(MAX_NAMED).collect()
     }
 
     /// Returns warnings about peers whose settings or addresses do not fit this one's.
-    fn mesh_warnings(&self, now: Now) -> Vec<Warning> {
+    fn mesh_warnings(&self, now: Now) -> Vec<Problem> {
         let mesh = self.mesh;
         let config = &self.config.mesh;
         let mut warnings = Vec::new();
         if mesh.router().is_crowded(now.instant) {
-            warnings.push(Warning::Crowded { port: config.port });
+            let port = config.port;
+            let text = format!(
+                "TCP port {port} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port"
+            );
+            warnings.push(Problem::of_router(Code::Crowded, text));
         }
         let peers = mesh.links().info();
         for (peer, info) in peers.iter().filter(|(_, info)| info.mtu != config.mtu) {
-            warnings.push(Warning::MtuDiffers {
-                peer: *peer,
-                nickname: info.nickname.to_string(),
-                theirs: info.mtu,
-                ours: config.mtu,
-            });
+            let text = format!(
+                "{peer} ({}) has MTU {} and we have {}: large frames between us are lost; give all peers the same --mtu",
+                info.nickname, info.mtu, config.mtu
+            );
+            warnings.push(Problem::new(Code::MtuDiffers, SubjectKind::Host.named(&info.nickname), text));
         }
         for (peer, info) in peers.iter().filter(|(_, info)| info.is_too_old()).take(MAX_NAMED) {
-            warnings.push(Warning::TooOld { peer: *peer, host: info.nickname.to_string() });
+            warnings.push(too_old(*peer, info.nickname.as_str()));
         }
         warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
         if self.trust.is_enforced() {
             warnings.extend(fleet::warnings(mesh).take(MAX_NAMED));
             for (peer, name) in mesh.foreign_names().iter().take(MAX_NAMED) {
-                warnings.push(Warning::DomainDiffers { host: self.display_name(*peer), name: name.clone() });
+                let host = self.display_name(*peer);
+                let text = format!(
+                    "{host} has another DNS domain, so its names, such as {name}, are unknown here: give all hosts the same --dns-domain"
+                );
+                warnings.push(Problem::new(Code::Resolver, SubjectKind::Router.named(DNS_DOMAIN), text));
             }
         }
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
-            warnings.push(Warning::AddressConflict {
-                container: self.name_of(&conflict.container),
-                address: conflict.addr.into(),
-                holder: conflict.holder,
-            });
+            let container = self.name_of(&conflict.container);
+            let address = IpAddr::from(conflict.addr);
+            let holder = conflict.holder;
+            let text = format!(
+                "{container} is cut off: {address} belongs to a container of {holder}; `weft network ranges` has the command that gives it a new address"
+            );
+            warnings.push(Problem::new(Code::AddressConflict, SubjectKind::Address.named(address), text));
         }
-        for (pool, peer, why) in mesh.ipam().conflicting() {
-            warnings.push(Warning::RangeOverlap { peer, range: pool.to_string(), why: why.to_string() });
+        for (range, peer, why) in mesh.ipam().conflicting() {
+            let text = format!(
+                "{peer} takes part in the address range {range}, and no frames flow to its neighbours: {why}; give all peers ranges that are the same or apart"
+            );
+            warnings.push(Problem::new(Code::RangeOverlap, SubjectKind::Address.named(range), text));
         }
         warnings
     }
 }
 
 /// Returns the warning for a kernel error that concerns no single object or port.
-fn kernel_warning(part: Part, ReconcileFault { subject, message: why }: &ReconcileFault) -> Option<Warning> {
-    match subject {
-        Subject::Tracking => Some(Warning::Conntrack { why: why.clone() }),
-        Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),
-        Subject::Host | Subject::Exposed => Some(Warning::Kernel { why: why.clone() }),
-        Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) | Subject::Floods(_) => None,
-    }
+fn kernel_warning(part: Part, fault: &ReconcileFault) -> Option<Problem> {
+    let code = match fault.subject {
+        Subject::Tracking => Code::Conntrack,
+        Subject::Host if part == Part::Flows => Code::Conntrack,
+        Subject::Host | Subject::Exposed => Code::Kernel,
+        Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) | Subject::Floods(_) => return None,
+    };
+    Some(Problem::of_router(code, &fault.message))
+}
+
+fn ports_kept_apart(network: &str) -> Problem {
+    let text = format!(
+        "the network {network} has enable_icc=false, so Docker drops the traffic of weft's gateways and published ports there: remove that option, and keep the containers apart by a policy"
+    );
+    Problem::new(Code::PortsKeptApart, SubjectKind::Network.named(network), text)
+}
+
+fn floods_throttled(container: &str, rate: &str) -> Problem {
+    let text = format!(
+        "the container {container} sends {rate} as broadcasts or to link-local groups, and the excess is dropped: stop it, or give its stream a group in 239.0.0.0/8"
+    );
+    Problem::new(Code::FloodsThrottled, SubjectKind::Container.named(container), text)
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use weft_api::codes::Code;
+use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::{roster, trust as api};
 use weft_gossip::Kind;
 use weft_trust::Authority;
@@ -13,11 +15,14 @@ use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::objects::trust::{Decree, HostRecord};
 use crate::state::KnownHosts;
-use crate::warning::{KEY_REMEDY, MAX_NAMED, Warning};
+use crate::warning::MAX_NAMED;
 use crate::{Config, Now, Rule};
 
 /// The most hosts that get a warning for trusting other network keys, so that the status stays short.
 const MAX_KEY_WARNINGS: usize = 8;
+/// The ways to get a network key once its only holder is gone.
+const KEY_REMEDY: &str =
+    "run `weft admin unlock --keep FILE` with a copy of the network key, or else `weft admin recover --replace`";
 
 /// A view of the parts that a report about certificates is made from.
 pub(crate) struct TrustReport<'a> {
@@ -84,12 +89,13 @@ impl TrustReport<'_> {
     }
 
     /// Returns the warnings about this host's certificate, the network keys and the admins.
-    pub(crate) fn warnings(&self, config: &Config) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, config: &Config) -> Vec<Problem> {
         let Some(member) = &self.trust.member else {
             return Vec::new();
         };
         if !member.is_enforced {
-            return vec![Warning::Converting];
+            let text = "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing";
+            return vec![Problem::of_router(Code::Converting, text)];
         }
         // A host that has just joined has yet to receive the roster.
         if self.objects.get::<Decree>(Decree::CHARTER).is_none() {
@@ -97,29 +103,45 @@ impl TrustReport<'_> {
         }
         let authority = &member.authority;
         if let Err(why) = authority.check(&member.certificate, weft_trust::assume_verified) {
-            return vec![Warning::InvalidCertificate { why: why.to_string() }];
+            let text = format!(
+                "this host's certificate is not valid, because {why}: `weft invite` on an admin host prints how to get another, and `weft host revoke --undo` there takes a revocation back"
+            );
+            return vec![Problem::of_router(Code::InvalidCertificate, text)];
         }
 
         let mut warnings =
             if config.is_rule_enabled(Rule::ComparedKeys) { self.key_warnings(authority) } else { Vec::new() };
         if !self.objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
-            warnings.push(Warning::NewKeyUnheard);
+            let text = "the network key was replaced, and nothing that the new one has signed has arrived, so the old policies stay in force: connect this host to one that has the new key";
+            warnings.push(Problem::of_router(Code::NewKeyUnheard, text));
         }
         for record in self.trust.roster.records.values() {
             let host = record.subject.name;
             if holds_key(record, authority) && authority.is_revoked(host) && !self.trust.has_left(host) {
-                warnings.push(Warning::RevokedHostHasKey { host: self.trust.roster.display_name(host, self.mesh) });
+                let host = self.trust.roster.display_name(host, self.mesh);
+                let text = format!(
+                    "{host} is revoked, but holds the network key, with which it can undo that: run `weft admin recover --replace` on a host that you trust"
+                );
+                warnings.push(Problem::of_host(Code::RevokedHostHasKey, &host, text));
             }
         }
         warnings.extend(self.predecessors(authority));
         if !self.may_have_admin(authority) {
-            let removed = self.describe_hosts(authority.admins());
-            warnings.push(Warning::NoAdmin { removed: removed.into_iter().map(|host| host.nickname).collect() });
+            let removed = Vec::from_iter(self.describe_hosts(authority.admins()).into_iter().map(|host| host.nickname));
+            let gone = if removed.is_empty() { String::new() } else { format!(" ({}: gone)", removed.join(", ")) };
+            let text = format!(
+                "no admin host is left{gone}, so nobody can invite or revoke hosts, or change policies: {KEY_REMEDY}"
+            );
+            warnings.push(Problem::of_router(Code::NoAdmin, text));
         } else if let Some(holder) = self.only_key_holder()
             && self.known.get(&holder).is_some_and(|known| known.is_removed)
             && !self.mesh.is_present(holder)
         {
-            warnings.push(Warning::KeyLost { host: self.trust.roster.display_name(holder, self.mesh) });
+            let host = self.trust.roster.display_name(holder, self.mesh);
+            let text = format!(
+                "{host} was removed, and no other host holds the network key: {KEY_REMEDY}, and then `weft host revoke {host}`"
+            );
+            warnings.push(Problem::new(Code::KeyLost, SubjectKind::Host.named(host), text));
         }
         warnings
     }
@@ -152,7 +174,7 @@ impl TrustReport<'_> {
     }
 
     /// Returns a warning for each permanent host that is away while another has its nickname, as after a reinstallation.
-    fn predecessors(&self, authority: &Authority) -> Vec<Warning> {
+    fn predecessors(&self, authority: &Authority) -> Vec<Problem> {
         let roster = &self.trust.roster;
         let permanent = roster.admitted(authority).filter(|record| !roster.ephemeral.contains(&record.subject.name));
         let (present, away): (Vec<_>, Vec<_>) = permanent.partition(|record| self.mesh.is_present(record.subject.name));
@@ -163,26 +185,31 @@ impl TrustReport<'_> {
         let warnings = twins.filter_map(|record| {
             let id = record.subject.name;
             self.revoker(id)?;
-            Some(Warning::Predecessor {
-                peer: id,
-                host: record.nickname.clone(),
-                remedy: self.remedy(id, &id.to_string()),
-            })
+            let host = &record.nickname;
+            let remedy = self.remedy(id, &id.to_string());
+            let text = format!("another host called {host} is down, and its certificate is still valid; {remedy}");
+            Some(Problem::new(Code::HostDown, SubjectKind::Host.named(id), text))
         });
         warnings.take(MAX_NAMED).collect()
     }
 
     /// Returns a warning for each host that trusts other network keys than this one.
-    fn key_warnings(&self, authority: &Authority) -> Vec<Warning> {
+    fn key_warnings(&self, authority: &Authority) -> Vec<Problem> {
         let ours = &authority.network_keys;
         let mut warnings = Vec::new();
         for (peer, theirs) in self.trust.with_other_keys(ours, self.mesh).take(MAX_KEY_WARNINGS) {
             let host = self.trust.roster.display_name(peer, self.mesh);
-            warnings.push(if ours.is_subset(theirs) {
-                Warning::UnknownKey { host }
+            if ours.is_subset(theirs) {
+                let text = format!(
+                    "{host} trusts a network key that this host does not, so policies and revocations may be missing here: if an operator has run `weft admin recover`, run the line that it has printed on this host too"
+                );
+                warnings.push(Problem::of_host(Code::UnknownKey, &host, text));
             } else {
-                Warning::KeysDiffer { host }
-            });
+                let text = format!(
+                    "{host} does not trust all of this host's network keys, so it ignores the policies and revocations that they sign: on the host that has missed it, run the line that `weft admin recover` has printed"
+                );
+                warnings.push(Problem::of_host(Code::KeysDiffer, &host, text));
+            }
         }
         warnings
     }

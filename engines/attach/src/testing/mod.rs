@@ -109,8 +109,7 @@ impl FakeRouter {
             .route(routes::PROJECT_NETWORKS, put(ignore))
             .route(routes::COMPOSE_SERVICES, put(ignore))
             .route(routes::DISCOVERY, put(ignore))
-            .route(routes::GATEWAY_BRIDGE_FAULTS, put(ignore))
-            .route(routes::CONTAINER_FAULTS, put(ignore))
+            .route(routes::PROBLEMS, put(ignore))
             .merge(restart::routes())
             .with_state(Arc::clone(&state));
         let dir = TempDir::new().unwrap();

@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
-use weft_api::container_fault::{ContainerFault, Setting};
+use weft_api::container_fault::{self, ContainerFault, Setting};
+use weft_api::monitoring::Problem;
 use weft_attach::docker_client::{Docker, Endpoint, ListedContainer};
 
 use super::address_book::{BookFile, Entry};
@@ -60,7 +61,8 @@ impl Plugin {
                     lasting.extend(fault.filter(|_| has_failed));
                 }
             }
-            if let Err(error) = self.router.set_container_faults(&lasting).await {
+            let problems: Vec<_> = lasting.into_iter().map(Problem::from).collect();
+            if let Err(error) = self.router.report_problems(container_fault::SOURCE, &problems).await {
                 debug!(%error, "the faults of containers cannot be reported");
             }
             let pause = if checks.values().any(|check| check.has_failed) { RETRY_DELAY } else { CHECK_INTERVAL };

@@ -4,12 +4,12 @@ use hyper::Method;
 
 use super::{Called, Client};
 use crate::compose::{ComposeService, JobRun};
-use crate::container_fault::ContainerFault;
 use crate::discovery;
 use crate::endpoint::{Attach, Attached, Detach, Endpoints, Sync, Synced};
 use crate::home::{CopiesReport, DataCopy, Take};
+use crate::monitoring::Problem;
 use crate::project::{DockerBridge, ProjectNetwork};
-use crate::{ContainerId, gateway_bridge, routes};
+use crate::{ContainerId, routes};
 
 impl Client {
     /// Creates or extends a container's record. Waits for addresses up to [`Attach::timeout_ms`].
@@ -107,14 +107,9 @@ impl Client {
         self.get(routes::DOCKER_BRIDGES).await
     }
 
-    /// Reports the faults of Docker's gateway bridge, which the router shows as warnings.
-    pub async fn set_gateway_bridge_faults(&self, faults: &[gateway_bridge::Fault]) -> Called<()> {
-        self.send(Method::PUT, routes::GATEWAY_BRIDGE_FAULTS, Some(&faults)).await
-    }
-
-    /// Reports the settings that Docker's containers lack, which the router shows as warnings.
-    pub async fn set_container_faults(&self, faults: &[ContainerFault]) -> Called<()> {
-        self.send(Method::PUT, routes::CONTAINER_FAULTS, Some(&faults)).await
+    /// Replaces all problems of a source, which the router shows as warnings.
+    pub async fn report_problems(&self, source: &str, problems: &[Problem]) -> Called<()> {
+        self.send(Method::PUT, &routes::problems(source), Some(&problems)).await
     }
 
     /// Returns the records of this host's containers.

@@ -1,6 +1,7 @@
-//! The list of codes.
+//! The list of codes, with all that the router must know about each.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,27 @@ impl Code {
     /// Returns whether a warning with this code only informs, so that no check fails for it.
     pub const fn is_note(self) -> bool {
         matches!(self, Self::HostWaiting | Self::WasOpen | Self::DockerPortClosed)
+    }
+
+    /// Returns how long a problem must last to be more than a step of an ordinary start or deployment on a busy host.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no healthy network has the other problems")]
+    pub const fn settling_time(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Handshake
+            | Self::Duplicate
+            | Self::AwaitingKey
+            | Self::AwaitingHeartbeat
+            | Self::AwaitingSync
+            | Self::AwaitingPeer
+            | Self::Relayed
+            | Self::PathMtu
+            | Self::NoFastDatapath
+            | Self::AddressAwaited => 3,
+            Self::NamesDiffer | Self::ObjectsDiffer => 5,
+            Self::Service | Self::Gateway | Self::NoShare | Self::ProjectFilesDiffer => 10,
+            Self::ServicesUnreached | Self::GatewayUnused => 15,
+            _ => 0,
+        })
     }
 
     /// Returns the code with this name, or else [`Self::Other`].

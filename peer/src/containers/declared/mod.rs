@@ -14,8 +14,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_api::project::project_of;
 use weft_api::service::{self as api, BALANCE_LABEL, NAME_LABEL, PORTS_LABEL, PROJECT_LABEL, SUBNET_LABEL};
+use weft_gossip::Kind;
 use weft_rules::policy::{Container, Labels};
 use weft_rules::service::{Service, check};
 use weft_wire::PeerName;
@@ -24,7 +27,7 @@ use self::records::{MAX_DECLARED_SERVICES, Records};
 use crate::Now;
 use crate::mesh::Mesh;
 use crate::state::{Sections, ServiceRecord};
-use crate::warning::Warning;
+use crate::warning::object_subject;
 
 /// The label, known to routers only, with the addresses of the service that a container declares.
 const ADDRESSES_LABEL: &str = "weft.service.addresses";
@@ -44,7 +47,7 @@ pub(crate) struct DeclaredServices {
     /// The hosts whose containers declare each service, by the service's name.
     pub(crate) hosts: BTreeMap<String, BTreeSet<PeerName>>,
     /// The warnings about invalid or conflicting declarations of local containers.
-    pub(crate) warnings: Vec<Warning>,
+    pub(crate) warnings: Vec<Problem>,
     pub(crate) records: Records,
     /// The addresses of the services that local containers declare, which this peer publishes with those containers.
     local: BTreeMap<String, Vec<Cidr>>,
@@ -234,7 +237,8 @@ impl DeclaredServices {
                 && is_local
                 && self.warnings.len() < MAX_DECLARATION_WARNINGS
             {
-                self.warnings.push(Warning::DeclaredService { name: name.clone(), why });
+                let text = format!("the service {name:?}, which a container's labels declare: {why}");
+                self.warnings.push(Problem::new(Code::Service, object_subject(Kind::Service, name.as_str()), text));
             }
         }
         running

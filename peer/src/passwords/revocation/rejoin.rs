@@ -17,6 +17,8 @@ use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info};
+use weft_api::codes::Code;
+use weft_api::monitoring::Problem;
 use weft_wire::PeerName;
 
 use super::RevocationContext;
@@ -27,7 +29,6 @@ use crate::passwords::publish;
 use crate::passwords::table::MAX_PASSWORDS;
 use crate::state::key_from_hex;
 use crate::time::max_peer_timestamp;
-use crate::warning::Warning;
 
 /// The progress of this host's rejoin, and the neighbours that can take part in one.
 #[derive(Debug, Default)]
@@ -160,7 +161,7 @@ impl RevocationContext<'_> {
 
     /// Drops the provisional objects once the network's have arrived, and returns a warning if there were any. Catching
     /// up may not bring them all: their publishers may have just left.
-    pub(crate) fn finish_rejoining(&mut self) -> Option<Warning> {
+    pub(crate) fn finish_rejoining(&mut self) -> Option<Problem> {
         if !self.rejoining.is_caught_up || !self.is_rejoining() {
             return None;
         }
@@ -173,7 +174,11 @@ impl RevocationContext<'_> {
         if dropped.is_empty() {
             return None;
         }
-        Some(Warning::MissedRevocation { dropped })
+        let text = format!(
+            "this host has missed a revocation, and has dropped what only it and others outside the network had: {}. Apply again what is yours",
+            dropped.join(", ")
+        );
+        Some(Problem::of_router(Code::MissedRevocation, text))
     }
 }
 

@@ -19,7 +19,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
 use weft_api::Client;
-use weft_api::gateway_bridge::{Cause, Fault};
+use weft_api::gateway_bridge::{Cause, Fault, SOURCE};
+use weft_api::monitoring::Problem;
 use weft_attach::docker_client::Docker;
 use weft_linux::Netlink;
 use weft_linux::container::gateway_bridge::{BRIDGE, Ipv6Limits, Separation, has_tables, remove_tables};
@@ -160,8 +161,9 @@ impl GatewayBridge {
                 }
             }
             faults.extend(self.examine(docker, &plan).await?);
-            router.set_gateway_bridge_faults(&faults).await?;
-            anyhow::Ok(faults.is_empty())
+            let problems: Vec<_> = faults.into_iter().map(Problem::from).collect();
+            router.report_problems(SOURCE, &problems).await?;
+            anyhow::Ok(problems.is_empty())
         };
         checked.await.inspect_err(|error| debug!(%error, "the gateway bridge cannot be checked")).unwrap_or(false)
     }
