@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
@@ -32,6 +32,7 @@ use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::process::raise_file_limit;
 use weft_linux::system::socket::{self, Loss, Occupant, OwnedSocket};
 use weft_linux::system::{executor, priority};
+use weft_plugin::{Plugin, Role};
 use weft_process::program::companion;
 use weft_process::supervisor::{FirstStart, Restart, Supervisor};
 use weft_process::{log, scope};
@@ -41,7 +42,7 @@ use weft_settings::{Settings, weave};
 
 use super::names::{Ending, Forwarder};
 use super::plugin_server::{self, Caller};
-use crate::driver::{self, Plugin, PluginResponse, Role};
+use crate::driver::{self, Driver, DriverConfig, PluginResponse};
 use crate::jobs::Jobs;
 use crate::{absent_plugin, watch};
 
@@ -119,22 +120,26 @@ async fn serve_docker(
         warn!(%error, "Docker will not wait for a plugin that starts late");
     }
     let router = Client::new(&config.router);
-    let network = docker_network(weave::is_called_as_weave());
-    let plugin = Plugin::new(router.patient(), role).with_socket(socket.clone());
-    let plugin = if role == Role::Host { plugin.with_address_book(&config.state_dir) } else { plugin };
-    let plugin = Arc::new(if config.forwards_names { plugin.with_early_redirects(early) } else { plugin });
+    let (driver, effects) = Driver::start(DriverConfig {
+        state_dir: (role == Role::Host).then(|| config.state_dir.clone()),
+        socket: Some(socket.clone()),
+        early_redirects: config.forwards_names.then_some(early),
+        ..DriverConfig::new(router.patient(), role)
+    })?;
+    let jobs = Arc::new(Jobs::in_folder(&config.state_dir));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        let jobs = Arc::new(Jobs::in_folder(&config.state_dir));
-        tokio::spawn(super::compose_folder::serve(router.clone(), Arc::clone(&jobs)));
-        tokio::spawn(watch::watch(Arc::clone(&plugin), router, network, config.maintains_network, local_names, jobs));
-        tokio::spawn(Arc::clone(&plugin).guard_gateway_bridge());
-        start_adopting(Arc::clone(&plugin))?;
+        driver.machine.with(Plugin::watch_docker);
+        tokio::spawn(super::compose_folder::serve(router, Arc::clone(&jobs)));
+        tokio::spawn(Arc::clone(&driver).guard_gateway_bridge());
+        start_adopting(Arc::clone(&driver))?;
     }
+    let network = docker_network(weave::is_called_as_weave());
+    let watch = watch::Watch::new(Arc::clone(&driver), network, config.maintains_network, local_names, jobs);
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let serve = |listener, calls: Router<_>| {
-        plugin_server::serve(listener, calls.with_state(Arc::clone(&plugin)), socket.lost().map(drop))
+        plugin_server::serve(listener, calls.with_state(Arc::clone(&driver)), socket.lost().map(drop))
     };
     let calls = serve(listener, Router::new().fallback(call));
     let for_bridges = async {
@@ -143,31 +148,31 @@ async fn serve_docker(
             None => Ok(()),
         }
     };
-    let ending = tokio::select! {
-        served = async { tokio::try_join!(calls, for_bridges) } => {
-            served?;
-            info!("the plugin's socket was replaced or deleted: exiting");
-            if socket.loss() == Some(Loss::Replaced) {
-                Ending::Replaced
-            } else {
-                // Docker would complete the call of a plugin that has exited, after the reset has looked for the bridge.
-                let _ = tokio::time::timeout(FINISH_TIMEOUT, plugin.finish_gateway_bridge()).await;
-                Ending::Stopped
-            }
+    let until_lost = async {
+        tokio::try_join!(calls, for_bridges)?;
+        info!("the plugin's socket was replaced or deleted: exiting");
+        if socket.loss() == Some(Loss::Replaced) {
+            return Ok(Ending::Replaced);
         }
+        // Docker would complete the call of a plugin that has exited, after the reset has looked for the bridge.
+        let _ = tokio::time::timeout(FINISH_TIMEOUT, driver.finish_gateway_bridge()).await;
+        Ok(Ending::Stopped)
+    };
+    tokio::select! {
+        ending = until_lost => ending,
+        () = watch.run(effects) => bail!("the plugin's machine has stopped"),
         _ = stop.recv() => {
             info!("received a signal: exiting");
-            Ending::Stopped
+            Ok(Ending::Stopped)
         }
-    };
-    Ok(ending)
+    }
 }
 
 /// Adopts the containers on Docker's bridges on a thread of its own, since their first processes do not wait for that.
-fn start_adopting(plugin: Arc<Plugin>) -> io::Result<()> {
+fn start_adopting(driver: Arc<Driver>) -> io::Result<()> {
     let adopt = move || {
         let _ = priority::raise_second_highest();
-        if let Err(error) = executor::block_on(plugin.adopt_containers()).unwrap_or_else(|error| Err(error.into())) {
+        if let Err(error) = executor::block_on(driver.adopt_containers()).unwrap_or_else(|error| Err(error.into())) {
             warn!(%error, "containers on Docker's bridges get no network");
         }
     };
@@ -181,21 +186,21 @@ pub fn socket_for_bridges(socket: &Path) -> PathBuf {
 }
 
 async fn call(
-    State(plugin): State<Arc<Plugin>>,
+    State(driver): State<Arc<Driver>>,
     Extension(Caller(caller)): Extension<Caller>,
     uri: Uri,
     body: Bytes,
 ) -> Response {
-    response(plugin.answer(uri.path(), &body, caller).await)
+    response(driver.answer(uri.path(), &body, caller).await)
 }
 
 async fn call_for_bridges(
-    State(plugin): State<Arc<Plugin>>,
+    State(driver): State<Arc<Driver>>,
     Extension(Caller(caller)): Extension<Caller>,
     uri: Uri,
     body: Bytes,
 ) -> Response {
-    response(plugin.answer_for_bridges(uri.path(), &body, caller).await)
+    response(driver.answer_for_bridges(uri.path(), &body, caller).await)
 }
 
 fn response(answer: PluginResponse) -> Response {

@@ -295,6 +295,15 @@ impl Endpoints {
         self.endpoints.iter().flat_map(|endpoint| &endpoint.names)
     }
 
+    /// Returns the ids of one owner's records that must be kept: those with an address that is in use, or that a
+    /// container may have to reclaim because no other can be allocated.
+    pub fn needed(&self, owner: Owner, is_used: impl Fn(IpAddr) -> bool) -> Vec<ContainerId> {
+        self.of(owner)
+            .filter(|record| record.addresses.iter().any(|cidr| is_used(cidr.addr()) || self.is_fenced(cidr.addr())))
+            .map(|record| record.id.clone())
+            .collect()
+    }
+
     /// Returns whether `addr` lies in a range from which this host currently allocates no new address.
     pub fn is_fenced(&self, addr: IpAddr) -> bool {
         self.fenced.iter().any(|range| range.contains(addr))

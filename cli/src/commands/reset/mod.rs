@@ -22,7 +22,7 @@ use weft_attach::list::list;
 use weft_docker::JOBS_FILE;
 use weft_docker::compose_folder::ComposeFolder;
 use weft_docker::discovery;
-use weft_docker::driver::{ADDRESS_BOOK_FILE, Leases};
+use weft_docker::driver::{ADDRESS_BOOK_FILE, AssignedAddresses};
 use weft_docker::proxy::{Daemon, place, socket_beside};
 use weft_docker::runtime::late;
 use weft_docker::setup::{DAEMON_JSON, users_of_runtime};
@@ -144,7 +144,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
         files::remove_if_present(&token_beside(client.socket()))?;
     }
     late::forget_all(client.socket());
-    Leases::of(client).clear()?;
+    AssignedAddresses::of(client).clear()?;
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
     let _ = socket::remove(client.socket());

@@ -1,7 +1,7 @@
 //! Adopts containers on Docker networks that used Weave Net's driver, which this plugin replaces when it runs under
 //! that name.
 
-use weft_api::endpoint::{AddressSpec, Owner};
+use weft_api::endpoint::Owner;
 use weft_api::{Cidr, Client};
 use weft_attach::HOST_PREFIX;
 use weft_attach::docker_client::RunningEndpoint;
@@ -34,7 +34,7 @@ pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) 
 
     for cidr in &endpoint.addresses {
         if !records.of(Owner::DockerAddress).any(|record| record.addresses.contains(cidr)) {
-            reserve(router, &new_holder(Owner::DockerAddress)?, AddressSpec::Exact(*cidr)).await?;
+            reserve(router, &new_holder()?, *cidr, None).await?;
         }
     }
     if !is_renamed {

@@ -1,22 +1,18 @@
 //! Turns a request's path and body into a response: dispatch, deadline and error format.
 
-use std::sync::atomic::Ordering;
-
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::{debug, warn};
-use weft_api::CallError;
+use weft_plugin::{AddressSpace, Call, Role};
 
-use super::dockerd::Dockerd;
-use super::pool::AddressSpace;
 use super::swarm;
-use super::{Plugin, PluginError, PluginResponse, READY};
+use super::{Driver, PluginError, PluginResponse, READY};
 
-impl Plugin {
+impl Driver {
     /// Handles one request from dockerd. `path` is the URL's path, such as `/NetworkDriver.Join`; `body` is JSON or
     /// empty. `caller` is the id of the calling process, if that is visible.
-    pub async fn answer(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
+    pub(crate) async fn answer(&self, path: &str, body: &[u8], caller: Option<u32>) -> PluginResponse {
         let call = path.trim_start_matches('/');
         self.respond(call, caller, self.dispatch(call, body, caller)).await
     }
@@ -29,17 +25,11 @@ impl Plugin {
         work: impl Future<Output = Result<Option<Value>, PluginError>>,
     ) -> PluginResponse {
         if let ("Plugin.Activate", Some(caller)) = (call, caller) {
-            self.start_turns(caller);
+            self.start_turns(caller).await;
         }
         let result = timeout(self.time_limit, work)
             .await
             .unwrap_or_else(|_| Err(PluginError::Timeout { call: call.to_owned(), limit: self.time_limit }));
-        if let Err(
-            PluginError::Timeout { .. } | PluginError::NoAddress { .. } | PluginError::Router(CallError::Silent { .. }),
-        ) = result
-        {
-            self.router_timed_out.store(true, Ordering::Relaxed);
-        }
         match result {
             Ok(Some(value)) => {
                 debug!(call, "answered");
@@ -50,6 +40,7 @@ impl Plugin {
                 json_response(404, &json!({ "Err": text }))
             }
             Err(error) => {
+                self.note_silence(&error);
                 let text = error.to_string();
                 warn!(call, error = text, "refused");
                 // A network driver's errors are read under one key, an IPAM driver's under the other;
@@ -67,10 +58,6 @@ impl Plugin {
         caller: Option<u32>,
     ) -> Result<Option<Value>, PluginError> {
         match call {
-            "IpamDriver.ReleasePool" => self.release_pool(&parse_body(body)?),
-            "IpamDriver.ReleaseAddress" => {
-                self.release_address(parse_body(body)?, caller.and_then(Dockerd::of).as_ref()).await?
-            }
             "NetworkDriver.CreateNetwork" => self.create_network(parse_body(body)?).await?,
             "NetworkDriver.DeleteNetwork" => self.delete_network(&parse_body(body)?).await?,
             "NetworkDriver.Leave" | "NetworkDriver.DeleteEndpoint" => {
@@ -82,18 +69,18 @@ impl Plugin {
             | "NetworkDriver.RevokeExternalConnectivity"
             | "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete" => {}
-            READY => self.checks.ready().await,
             _ => return self.dispatch_query(call, body, caller).await,
         }
         Ok(Some(json!({})))
     }
 
-    /// Runs a call whose response carries data. Returns `None` for an unknown call.
+    /// Runs a call that makes its own response. Returns `None` for an unknown call.
     async fn dispatch_query(&self, call: &str, body: &[u8], caller: Option<u32>) -> Result<Option<Value>, PluginError> {
         Ok(Some(match call {
             "Plugin.Activate" => json!({ "Implements": ["NetworkDriver", "IpamDriver"] }),
             "NetworkDriver.GetCapabilities" => {
-                json!({ "Scope": self.role.scope(), "ConnectivityScope": "global" })
+                let scope = if self.role == Role::Swarm { "global" } else { "local" };
+                json!({ "Scope": scope, "ConnectivityScope": "global" })
             }
             "IpamDriver.GetCapabilities" => {
                 json!({ "RequiresMACAddress": false, "RequiresRequestReplay": false })
@@ -103,9 +90,10 @@ impl Plugin {
                 "GlobalDefaultAddressSpace": AddressSpace::Global.label(),
             }),
             "IpamDriver.RequestPool" => self.request_pool(parse_body(body)?).await?,
-            "IpamDriver.RequestAddress" => {
-                self.request_address(parse_body(body)?, caller.and_then(Dockerd::of).as_ref()).await?
-            }
+            "IpamDriver.ReleasePool" => self.release_pool(parse_body(body)?).await?,
+            "IpamDriver.RequestAddress" => self.request_address(parse_body(body)?, caller).await?,
+            "IpamDriver.ReleaseAddress" => self.release_address(parse_body(body)?, caller, false).await?,
+            READY => self.decide(Call::Ready).await?,
             "NetworkDriver.AllocateNetwork" => swarm::allocate_network(parse_body(body)?),
             "NetworkDriver.CreateEndpoint" => self.create_endpoint(&parse_body(body)?).await?,
             "NetworkDriver.Join" => self.join(&parse_body(body)?).await?,

@@ -24,7 +24,7 @@ pub const DOCKER_NETWORK: &str = "weft";
 const NETWORK_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns whether an error of [`reconcile_network`] may go away if the call is retried.
-pub(super) fn is_transient(error: &anyhow::Error) -> bool {
+pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<DockerError>() {
         Some(docker_error) => !docker_error.is_refusal(),
         None => error.is::<CallError>(),
@@ -61,7 +61,7 @@ impl Candidate {
 }
 
 /// Creates the network of this name if it is missing, and removes surplus ones.
-pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
+pub(crate) async fn reconcile_network(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
     let mut subnets = router.network().await?.default_subnets();
     let subnet = subnets
         .find(|subnet| subnet.addr().is_ipv4())

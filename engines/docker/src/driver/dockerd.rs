@@ -20,7 +20,7 @@ const RUNC_ROOT: &str = "run/docker/runtime-runc/moby";
 
 /// The folders of a running dockerd, by paths that also work from another mount namespace.
 #[derive(Debug, Clone)]
-pub(super) struct Dockerd {
+pub(crate) struct Dockerd {
     data: PathBuf,
     runc: PathBuf,
 }
@@ -40,7 +40,7 @@ struct RuncState {
 
 impl Dockerd {
     /// Finds the folders of a process; `None` if it is no dockerd, or not visible.
-    pub(super) fn of(pid: u32) -> Option<Self> {
+    pub(crate) fn of(pid: u32) -> Option<Self> {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
         let database = descriptors.flat_map(|fd| fs::read_link(fd.path())).find(|file| file.ends_with(DATABASE))?;
         let root = PathBuf::from(format!("/proc/{pid}/root"));

@@ -1,218 +1,109 @@
-//! The IPAM driver: subnets and addresses for Docker's networks, out of the router's ring.
-//!
-//! Each address is held in the ring under its own id (`docker:` and a random number), so two requests never share one.
-//! dockerd releases an address without naming an id, so the holder is looked up by address.
-//!
-//! A network's gateway is not allocated from the ring unless the user chose one. dockerd requires a gateway, but no
-//! traffic uses it, so it gets the subnet's first address: no container has that, and it is the same on every host
-//! without coordination. All of this applies to both IPv4 and IPv6.
+//! The IPAM driver: reads dockerd's requests for subnets and addresses, which the plugin's machine decides.
 
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::sleep;
-use tracing::info;
-use weft_api::endpoint::Detach;
-use weft_api::{CallError, Cidr};
+use tokio::time::timeout;
+use weft_api::Cidr;
+use weft_plugin::{Call, Origin, Pool, Reply, Request, Sightings};
 
-use super::choice::{Candidate, Origin};
 use super::dockerd::Dockerd;
-use super::holders::{is_ours, new_holder, owner, reserve_within};
 use super::network_options::user;
-use super::pool::{AddressSpace, Pool};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::reserved_addresses::Held;
-use super::{Leases, Plugin, PluginError, Role, SHORT_TIMEOUT_DIVISOR, lock, own_name};
-use crate::runtime::record::DockerNetwork;
+use super::{Driver, PluginError, before_docker_29, own_name};
 
-/// The time for which a requested pool is assumed to belong to a network being created. dockerd needs far less.
-const NETWORK_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval between checks of whether dockerd has finished creating another network with the same subnet.
-const PENDING_POOL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The part of a call's time limit that is left for reporting that no address could be allocated.
+const ALLOCATION_TIMEOUT_MARGIN: Duration = Duration::from_millis(250);
 
-impl Plugin {
-    pub(super) async fn request_pool(&self, request: RequestPool) -> Result<Value, PluginError> {
-        let space: AddressSpace = request.address_space.parse()?;
-        let subnet = match request.pool.as_str() {
-            "" => self.choose_subnet(space, request.v6).await?,
-            text => text.parse().map_err(anyhow::Error::from)?,
-        };
-        let pool_id = parse_pool(&request, subnet)?.to_string();
-        self.mark_pool_pending(&pool_id);
-        Ok(json!({ "PoolID": pool_id, "Pool": subnet.to_string(), "Data": {} }))
+impl Driver {
+    /// Passes a call to the machine, and puts the reply into the form that dockerd expects.
+    pub(super) async fn decide(&self, call: Call) -> Result<Value, PluginError> {
+        Ok(response(self.machine.call(call).await?))
     }
 
-    /// Forgets a pending pool. A pool reserves nothing in the router, so there is nothing else to release.
-    pub(super) fn release_pool(&self, released: &ReleasePool) {
-        lock(&self.pending_pools).remove(&released.pool_id);
-        if let Ok(pool) = released.pool_id.parse() {
-            lock(&self.released).handle_pool_removed(&pool);
+    pub(super) async fn request_pool(&self, request: RequestPool) -> Result<Value, PluginError> {
+        let is_default = request.pool.is_empty();
+        let subnet = if is_default {
+            self.default_subnet(request.v6).await?
+        } else {
+            request.pool.parse().map_err(anyhow::Error::from)?
+        };
+        self.decide(Call::RequestPool { pool: parse_pool(&request, subnet)?, is_default }).await
+    }
+
+    pub(super) async fn release_pool(&self, released: ReleasePool) -> Result<Value, PluginError> {
+        match released.pool_id.parse() {
+            Ok(pool) => self.decide(Call::ReleasePool(pool)).await,
+            // dockerd must be able to remove any network.
+            Err(_) => Ok(response(Reply::Done)),
         }
     }
 
     pub(super) async fn request_address(
         &self,
         request: RequestAddress,
-        dockerd: Option<&Dockerd>,
+        caller: Option<u32>,
     ) -> Result<Value, PluginError> {
-        let pool: Pool = request.pool_id.parse()?;
-        let is_gateway = request.is_gateway();
+        let pool = request.pool_id.parse()?;
         let wanted = parse_address(&request.address)?;
-        let addr = match wanted {
-            Some(addr) if !pool.subnet.contains(addr) => {
-                let pool = Box::new(pool);
-                return Err(PluginError::OutsideSubnet { addr, pool });
-            }
-            None if is_gateway => pool.subnet.addr(),
-            Some(addr) if is_gateway && addr == pool.subnet.addr() => addr,
-            Some(addr) if self.is_held_by_manager(&pool) => addr,
-            Some(addr) => {
-                let shared = is_gateway
-                    || pool.space == AddressSpace::Global
-                    || self.has_pending_pool(|pending| *pending == pool);
-                self.claim(&pool, addr, shared).await?;
-                self.handle_assigned(addr, request.container().map(Candidate::named), true);
-                addr
-            }
-            None => {
-                // The networks matter only for the starting containers that dockerd's files show.
-                let users =
-                    if dockerd.is_some() { self.router().await?.network_users().await? } else { Default::default() };
-                let may_be_for =
-                    |network: &DockerNetwork| user(&network.id, self.role).is_ok_and(|id| users.contains(&id));
-                let starting = &dockerd.map(Dockerd::starting).unwrap_or_default();
-                let origin = Origin { container: request.container(), starting, may_be_for: &may_be_for, dockerd };
-                self.allocate(&pool, origin).await?
-            }
+        let origin = if request.is_gateway() {
+            Origin::Gateway
+        } else if let Some(name) = request.container() {
+            Origin::Named(name.to_owned())
+        } else if wanted.is_none()
+            && let Some(dockerd) = caller.and_then(Dockerd::of)
+        {
+            let users = self.router().await?.network_users().await?;
+            Origin::Unnamed(before_docker_29::sightings(&dockerd, |network| {
+                user(&network.id, self.role).is_ok_and(|id| users.contains(&id))
+            }))
+        } else {
+            Origin::Unnamed(Sightings::new())
         };
-        Ok(json!({ "Address": pool.with_prefix(addr), "Data": {} }))
+        self.obtain(Request { pool, wanted, origin, reserved: Vec::new() }).await
+    }
+
+    /// Obtains an address, and names the range if it has none in time.
+    pub(super) async fn obtain(&self, request: Request) -> Result<Value, PluginError> {
+        if request.wanted.is_some() {
+            return self.decide(Call::RequestAddress(request)).await;
+        }
+        let limit = self.time_limit.saturating_sub(ALLOCATION_TIMEOUT_MARGIN);
+        let no_address = PluginError::NoAddress { range: request.pool.range, limit };
+        timeout(limit, self.decide(Call::RequestAddress(request))).await.map_err(|_| no_address)?
     }
 
     pub(super) async fn release_address(
         &self,
         request: RequestAddress,
-        dockerd: Option<&Dockerd>,
-    ) -> Result<(), PluginError> {
-        let pool: Pool = request.pool_id.parse()?;
+        caller: Option<u32>,
+        is_bridged: bool,
+    ) -> Result<Value, PluginError> {
+        let pool = request.pool_id.parse()?;
         let Some(addr) = parse_address(&request.address)? else {
-            return Ok(());
+            return Ok(response(Reply::Done));
         };
-        if addr == pool.subnet.addr() || self.is_held_by_manager(&pool) {
-            return Ok(());
+        if let (Some(dockerd), IpAddr::V4(addr)) = (caller.and_then(Dockerd::of), addr) {
+            own_name::remove(&dockerd, addr);
         }
-        if let (Some(dockerd), IpAddr::V4(addr)) = (dockerd, addr) {
-            own_name::remove(dockerd, addr);
-        }
-        let _scan_guard = self.reserved_addresses.scan_lock.lock().await;
-        if let Some(leases) = self.leases(&pool) {
-            leases.remove(addr).map_err(PluginError::Lease)?;
-        }
-        // If the release fails, the address stays held, and a later request can reuse it.
-        self.reserved_addresses.request_scan();
-        let router = self.router().await?;
-        for holder in router.holders(addr).await?.iter().filter(|id| is_ours(id)) {
-            if !self.keep_if_needed(router, holder, addr).await? {
-                router.detach(holder, &Detach::Addresses(vec![addr])).await?;
-                if pool.has_allocated(holder) {
-                    lock(&self.released).handle_released(&pool, addr, Instant::now());
-                }
-            }
-        }
-        Ok(())
+        self.decide(Call::ReleaseAddress { pool, addr, is_bridged }).await
     }
 
-    /// Claims a specific address. A `shared` address is reserved on every host of the network, so it is no error if
-    /// another host already holds it.
-    pub(super) async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
-        let held = self.hold_address(pool, addr, shared).await?;
-        let leases = self.leases(pool).filter(|_| !shared);
-        leases.map_or(Ok(()), |leases| leases.renew(held.addr)).map_err(PluginError::Lease)
-    }
-
-    async fn hold_address(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<Held<'_>, PluginError> {
-        let router = self.router().await?;
-        let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
-        router.add_pool(pool.subnet).await?;
-        if !shared && let Some(held) = self.reclaim_exactly(addr).await? {
-            return Ok(held);
-        }
-        let record = self.reserved_addresses.mark_in_flight(new_holder(owner(pool, shared))?);
-        // The router says why it has no answer, if it gives up before this call does.
-        let limit = self.time_limit - self.time_limit / SHORT_TIMEOUT_DIVISOR;
-        match reserve_within(router, &record.holder, cidr, limit).await {
-            Ok(()) => {}
-            Err(CallError::Refused { status: 409, refusal }) if shared => {
-                info!(%addr, why = refusal.error, "the address is already reserved");
-            }
-            Err(error) => return Err(error.into()),
-        }
-        Ok(record.holding(addr))
-    }
-
-    /// Returns the leases for a pool's addresses; `None` for those of a swarm, which belong to no single host, and whose
-    /// plugin cannot write beside the router's socket.
-    pub(super) fn leases(&self, pool: &Pool) -> Option<Leases> {
-        (self.role == Role::Host && pool.space == AddressSpace::Local).then(|| Leases::of(&self.router))
-    }
-
-    /// Returns whether a swarm's manager holds this pool's addresses. A node then only repeats the address that it was
-    /// assigned, and has nothing to release.
-    fn is_held_by_manager(&self, pool: &Pool) -> bool {
-        self.role == Role::Swarm && pool.space == AddressSpace::Local
-    }
-
-    /// Returns the default subnet, for a network created without `--subnet`.
-    ///
-    /// If Docker rejects a subnet, it asks again indefinitely and releases nothing until satisfied. So a subnet is not
-    /// offered while it is pending: the call waits for the other network to be created, or fails.
-    async fn choose_subnet(&self, space: AddressSpace, v6: bool) -> Result<Cidr, PluginError> {
-        let subnet = self.default_subnet(v6).await?;
-        // A swarm's manager asks once.
-        if space == AddressSpace::Local {
-            let deadline = Instant::now() + self.time_limit / SHORT_TIMEOUT_DIVISOR;
-            while self.has_pending_pool(|pool| pool.subnet == subnet) {
-                if Instant::now() > deadline {
-                    return Err(PluginError::SubnetRejected(subnet));
-                }
-                sleep(PENDING_POOL_POLL_INTERVAL).await;
-            }
-        }
-        Ok(subnet)
-    }
-
+    /// Returns the subnet for a network that is created without `--subnet`.
     async fn default_subnet(&self, v6: bool) -> Result<Cidr, PluginError> {
         let network = self.router().await?.network().await?;
         let subnet = network.default_subnets().find(|subnet| subnet.addr().is_ipv6() == v6);
-        match subnet {
-            Some(subnet) => Ok(subnet),
-            None if v6 => Err(PluginError::NoPool6),
-            None => Err(PluginError::NoPool),
-        }
+        subnet.ok_or(if v6 { PluginError::NoPool6 } else { PluginError::NoPool })
     }
+}
 
-    fn mark_pool_pending(&self, pool_id: &str) {
-        if let Ok(mut pending_pools) = self.pending_pools.lock() {
-            pending_pools.retain(|_, since| since.elapsed() < NETWORK_CREATION_TIMEOUT);
-            pending_pools.insert(pool_id.to_owned(), Instant::now());
-        }
-    }
-
-    /// Returns whether dockerd is creating a network whose pool matches the predicate.
-    fn has_pending_pool(&self, predicate: impl Fn(&Pool) -> bool) -> bool {
-        self.pending_pools.lock().is_ok_and(|pending_pools| {
-            pending_pools
-                .iter()
-                .filter(|(_, since)| since.elapsed() < NETWORK_CREATION_TIMEOUT)
-                .any(|(id, _)| id.parse().is_ok_and(|pool| predicate(&pool)))
-        })
-    }
-
-    /// Records that the network with this subnet has been created. Later requests for its addresses are for containers.
-    pub(super) fn clear_pending_pools(&self, subnet: &str) {
-        if let Ok(mut pending_pools) = self.pending_pools.lock() {
-            pending_pools.retain(|id, _| !id.parse().is_ok_and(|pool: Pool| pool.subnet.to_string() == subnet));
-        }
+/// Returns the body of the response to dockerd.
+pub(super) fn response(reply: Reply) -> Value {
+    match reply {
+        Reply::Done => json!({}),
+        Reply::Pool(pool) => json!({ "PoolID": pool.to_string(), "Pool": pool.subnet, "Data": {} }),
+        Reply::Address(cidr) => json!({ "Address": cidr, "Data": {} }),
     }
 }
 

@@ -12,14 +12,15 @@ use weft_api::{Cidr, Client, ContainerId};
 use weft_attach::docker_client::Docker;
 use weft_attach::docker_client::model::Network;
 use weft_linux::Netlink;
+use weft_plugin::Role;
 use weft_wire::NetworkKey;
 
 use super::bridged::{key_of, subnet_ranges};
 use super::network_options::{NetworkOptions, PROJECT_OPTION, project_user, user};
-use super::{PluginError, Role, SUBNET_PREFIX, is_bridged, is_our_driver};
+use super::{PluginError, SUBNET_PREFIX, is_bridged, is_our_driver};
 
 /// Registers the networks that the router lacks; returns the ids of all that Docker has.
-pub(super) async fn register_all(docker: &Docker, router: &Client) -> anyhow::Result<Vec<ContainerId>> {
+pub(crate) async fn register_all(docker: &Docker, router: &Client) -> anyhow::Result<Vec<ContainerId>> {
     let known = router.network_users().await?;
     let default = router.network().await?;
     let mut ids = Vec::new();
@@ -53,7 +54,7 @@ async fn register_network(router: &Client, network: &Network, default: &types::N
 }
 
 /// Tells the router of the networks of Compose projects, whatever their driver.
-pub(super) async fn report_projects(docker: &Docker, router: &Client) -> anyhow::Result<()> {
+pub(crate) async fn report_projects(docker: &Docker, router: &Client) -> anyhow::Result<()> {
     let default = router.network().await?;
     let mut reports = Vec::new();
     for network in docker.networks(|_| true).await?.into_iter().filter(|network| network.scope != "swarm") {

@@ -18,10 +18,11 @@ use weft_linux::container::sandboxes::SandboxAlias;
 use weft_linux::sockets::packet::PacketSender;
 use weft_linux::switch::fdb::fdb_pin;
 use weft_linux::{Netlink, NetlinkError};
+use weft_plugin::Role;
 use weft_wire::MacAddr;
 use weft_wire::resolution::announcement;
 
-use super::{PluginError, Role};
+use super::PluginError;
 
 /// The name prefix of the container's end of a veth pair while it is still in the host's namespace.
 const GUEST_PREFIX: &str = "weftpg";

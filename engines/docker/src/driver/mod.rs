@@ -1,8 +1,8 @@
 //! The Docker network plugin: `docker run --net weft`, `docker network create -d weft`.
 //!
 //! dockerd calls us over a unix socket, using the protocol in `protocol`; the socket's server passes each call to
-//! [`Plugin::answer`]. Addresses and names come from the router's API. Interfaces are created here, in the host's
-//! namespace, and dockerd moves them into the container.
+//! [`Driver::answer`]. The pure machine of [`weft_plugin`] decides which address a container gets, and `effects`
+//! carries that out. Interfaces are created here, in the host's namespace, and dockerd moves them into the container.
 //!
 //! ```text
 //!   network create   RequestPool, RequestAddress (gateway, aux addresses), CreateNetwork
@@ -20,69 +20,65 @@
 
 mod address_book;
 mod adopt;
+mod assigned_addresses;
+mod before_docker_29;
 mod bridged;
 mod call;
-mod choice;
 mod docker_network;
 mod dockerd;
+mod effects;
 mod gateway_bridge;
 mod holders;
 mod ipam;
-mod known;
-mod leases;
+pub(crate) mod known;
 mod link;
+mod machine;
 mod network;
 mod network_options;
 mod own_name;
-mod pool;
 mod protocol;
-mod released;
-mod reserved_addresses;
-mod restoration;
 mod swarm;
-mod turns;
-mod upkeep;
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use thiserror::Error;
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use weft_api::{CallError, Client};
 use weft_attach::calls::hint;
+use weft_attach::docker_client::Docker;
 use weft_attach::docker_client::model::Network;
 use weft_linux::NetlinkError;
+use weft_linux::container::docker_queries::EarlyRedirects;
 use weft_linux::system::socket::OwnedSocket;
+use weft_plugin::{Effect, Plugin, PoolError, Refusal, Role};
 
 pub use crate::driver_name::{DRIVER, is_our_driver};
-use address_book::BookFile;
 pub use address_book::{ADDRESS_BOOK_FILE, former_addresses};
 pub(crate) use adopt::adopt_endpoint;
+pub use assigned_addresses::AssignedAddresses;
 use bridged::Bridged;
 pub(crate) use bridged::register_endpoints;
 pub use bridged::{BRIDGE_IPAM, BRIDGE_SUFFIX, FIXED_OPTION, SUBNET_PREFIX, SUBNET_RANGES};
-use choice::Candidate;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network, remove_gateway_bridge};
+pub(crate) use docker_network::{is_transient, reconcile_network};
+pub(crate) use dockerd::Dockerd;
+pub(crate) use effects::plugged_addresses;
 use gateway_bridge::GatewayBridge;
-pub use leases::Leases;
 pub use link::host_end;
+use machine::Machine;
 pub use network_options::{MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
-use pool::Pool;
-use released::ReleasedAddresses;
-use reserved_addresses::ReservedAddresses;
-pub(crate) use reserved_addresses::addresses_in_use;
-pub(crate) use restoration::Containers;
-pub use swarm::Role;
-use upkeep::NetworkChecks;
-pub use upkeep::READY;
-pub(crate) use upkeep::{Upkeep, needed};
+pub(crate) use own_name::restore as restore_own_name;
 
+/// The name of weft's own plugin call, which returns once Docker's network has been checked and, if possible, created,
+/// and the router knows the faults of the gateway bridge and of the projects.
+pub const READY: &str = "Weft.Ready";
 /// The time limit for each of dockerd's calls to the plugin.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// The divisor of a call's time limit for shorter waits: for a router that timed out before, and for a pending pool.
+/// The divisor of a call's time limit for the wait for a router that has timed out before.
 const SHORT_TIMEOUT_DIVISOR: u32 = 10;
 
 /// Returns whether a network has the IPAM driver for Docker's own bridges.
@@ -90,38 +86,51 @@ pub(crate) fn is_bridged(network: &Network) -> bool {
     network.ipam.driver.strip_suffix(BRIDGE_SUFFIX).is_some_and(is_our_driver)
 }
 
-/// Docker's network and IPAM plugin. All that must survive its crash is in files, the kernel or the router.
+/// The shell of Docker's network and IPAM plugin.
 #[derive(Debug)]
-pub struct Plugin {
+pub(crate) struct Driver {
+    pub(crate) machine: Machine,
     router: Client,
     role: Role,
     time_limit: Duration,
     /// True if the last call to the router timed out.
     router_timed_out: AtomicBool,
-    /// The pools of networks that dockerd is creating, by id, with the time of each request. An address requested from
-    /// such a pool is a gateway or auxiliary address, not a container's.
-    pending_pools: Mutex<BTreeMap<String, Instant>>,
-    reserved_addresses: ReservedAddresses,
-    released: Mutex<ReleasedAddresses>,
-    address_book: Option<Arc<BookFile>>,
-    /// The container that the watch is starting.
-    started_by_us: Mutex<Option<Candidate>>,
-    /// The id of the last dockerd whose containers were made to start in turn.
-    dockerd_with_turns: AtomicU32,
-    /// The containers that the watch cannot start, each with weft's refusal.
-    failed_starts: Mutex<BTreeMap<String, String>>,
-    checks: NetworkChecks,
+    /// The Docker daemon, if it was up at the last check.
+    docker: watch::Sender<Option<Arc<Docker>>>,
+    /// The leases; `None` for the plugin of a swarm, which cannot write beside the router's socket.
+    assigned: Option<AssignedAddresses>,
     gateway_bridge: GatewayBridge,
     bridged: Bridged,
 }
 
+/// The surroundings of a [`Driver`].
+#[derive(Debug)]
+pub(crate) struct DriverConfig {
+    pub(crate) router: Client,
+    pub(crate) role: Role,
+    pub(crate) time_limit: Duration,
+    /// The router's state directory, if the plugin is to keep an address book there.
+    pub(crate) state_dir: Option<PathBuf>,
+    /// The plugin's socket. The gateway bridge is changed only while no predecessor or successor may do so.
+    pub(crate) socket: Option<OwnedSocket>,
+    /// The place for the redirections of starting containers' queries; `None` if nobody would answer those.
+    pub(crate) early_redirects: Option<Arc<EarlyRedirects>>,
+}
+
+impl DriverConfig {
+    /// Describes a plugin that calls the router through this client, and has nothing else.
+    pub(crate) const fn new(router: Client, role: Role) -> Self {
+        Self { router, role, time_limit: ANSWER_TIMEOUT, state_dir: None, socket: None, early_redirects: None }
+    }
+}
+
 /// The plugin's HTTP response to dockerd.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PluginResponse {
+pub(crate) struct PluginResponse {
     /// HTTP status. Errors use 200 too, because only then does dockerd show their text unchanged.
-    pub status: u16,
+    pub(crate) status: u16,
     /// The response body, in JSON.
-    pub body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// The reason why the plugin refused a call. dockerd shows it to the user.
@@ -134,19 +143,17 @@ pub(crate) enum PluginError {
     #[error("weft: the router still does not answer after another {0:?}: see `weft status` and the router's log")]
     RouterUnresponsive(Duration),
     #[error("weft: there was no address in {range} within {limit:?}: `weft network ranges` says why")]
-    NoAddress { range: String, limit: Duration },
-    #[error(
-        "weft: this Docker does not say which of the starting containers asks for an address, so weft starts them one by one in a moment, each at the address that it had"
-    )]
-    AmbiguousStart,
+    NoAddress { range: weft_api::Cidr, limit: Duration },
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     #[error("weft: {0}{hint}", hint = hint(.0))]
     Router(#[from] CallError),
     #[error("weft: {0}")]
-    Pool(#[from] anyhow::Error),
+    Pool(#[from] PoolError),
+    #[error("weft: {0}")]
+    Other(#[from] anyhow::Error),
     #[error("weft: {0:?} is not an address")]
     Address(String),
-    #[error("weft: {addr} is not in the network's subnet {}", .pool.subnet)]
-    OutsideSubnet { addr: std::net::IpAddr, pool: Box<Pool> },
     #[error("weft: no range of IPv4 addresses is set (--ipalloc-range): name the subnet with --subnet")]
     NoPool,
     #[error(
@@ -165,10 +172,6 @@ pub(crate) enum PluginError {
         "weft: the swarm would assign addresses of {subnet}, which overlaps weft's range {range}: create the network with another --subnet, or with this plugin as its --ipam-driver too"
     )]
     SwarmSubnetInRange { subnet: weft_api::Cidr, range: weft_api::Cidr },
-    #[error(
-        "weft: Docker does not take {0}, which this host has a route to or a name server in: name the subnet, with --subnet {0}"
-    )]
-    SubnetRejected(weft_api::Cidr),
     #[error("weft: the option {name} must be {wanted}")]
     Option { name: String, wanted: &'static str },
     #[error("weft: unknown option {0}; valid options: weft.network, weft.project, weft.multicast")]
@@ -243,56 +246,70 @@ pub(crate) enum PluginError {
     Random(#[from] getrandom::Error),
 }
 
-impl Plugin {
-    /// Creates a plugin that calls the router through this client.
-    pub fn new(router: Client, role: Role) -> Self {
-        Self::with_timeout(router, role, ANSWER_TIMEOUT)
-    }
-
-    fn with_timeout(router: Client, role: Role, time_limit: Duration) -> Self {
-        Self {
+impl Driver {
+    /// Starts a plugin on the present runtime. Also returns the effects that concern Docker, for the watch.
+    pub(crate) fn start(
+        config: DriverConfig,
+    ) -> Result<(Arc<Self>, mpsc::UnboundedReceiver<Effect>), getrandom::Error> {
+        let DriverConfig { router, role, time_limit, state_dir, socket, early_redirects } = config;
+        let book = state_dir.as_deref().and_then(address_book::read).unwrap_or_default();
+        let driver = Arc::new(Self {
+            machine: Machine::new(Plugin::new(role, time_limit, book, getrandom::u64()?)),
+            assigned: (role == Role::Host).then(|| AssignedAddresses::of(&router)),
             router,
             role,
             time_limit,
             router_timed_out: AtomicBool::new(false),
-            pending_pools: Mutex::default(),
-            reserved_addresses: ReservedAddresses::default(),
-            released: Mutex::default(),
-            address_book: None,
-            started_by_us: Mutex::default(),
-            dockerd_with_turns: AtomicU32::default(),
-            failed_starts: Mutex::default(),
-            checks: NetworkChecks::default(),
-            gateway_bridge: GatewayBridge::default(),
-            bridged: Bridged::default(),
-        }
+            docker: watch::Sender::default(),
+            gateway_bridge: GatewayBridge::new(socket),
+            bridged: Bridged::new(early_redirects),
+        });
+        let (sender, for_watch) = mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&driver).carry_out_effects(state_dir, sender));
+        Ok((driver, for_watch))
     }
 
-    /// Makes the plugin remember the addresses of containers, in the router's state directory.
-    #[must_use]
-    pub fn with_address_book(mut self, state_dir: &Path) -> Self {
-        self.address_book = Some(Arc::new(BookFile::new(state_dir)));
-        self
+    /// Records that this dockerd serves its API, or that none does.
+    pub(crate) fn set_docker(&self, docker: Option<Arc<Docker>>) {
+        self.machine.with(if docker.is_some() { Plugin::handle_docker_serving } else { Plugin::handle_docker_away });
+        self.docker.send_replace(docker);
     }
 
-    /// Makes the plugin change the gateway bridge only while no predecessor or successor may do so.
-    #[must_use]
-    pub fn with_socket(mut self, socket: OwnedSocket) -> Self {
-        self.gateway_bridge.socket = Some(socket);
-        self
+    fn running_docker(&self) -> Option<Arc<Docker>> {
+        self.docker.borrow().clone()
+    }
+
+    /// Renews the gateway bridge if that is due and allowed, and reports what is still wrong. Returns true if nothing is.
+    pub(crate) async fn check_gateway_bridge(&self, docker: &Docker, may_renew: bool) -> bool {
+        self.gateway_bridge.check(docker, &self.router, may_renew).await
     }
 
     /// Keeps the containers on Docker's gateway bridge apart, for the life of the process.
     ///
     /// # Errors
     /// The host's links cannot be watched.
-    pub async fn guard_gateway_bridge(self: Arc<Self>) -> anyhow::Result<()> {
+    pub(crate) async fn guard_gateway_bridge(self: Arc<Self>) -> anyhow::Result<()> {
         self.gateway_bridge.guard().await
     }
 
     /// Waits until the gateway bridge is not being created or replaced.
-    pub async fn finish_gateway_bridge(&self) {
+    pub(crate) async fn finish_gateway_bridge(&self) {
         self.gateway_bridge.finish().await;
+    }
+
+    /// Returns the client for the router, which waits some seconds for one that is down.
+    pub(crate) const fn patient_router(&self) -> &Client {
+        &self.router
+    }
+
+    /// Makes later calls short, if this error shows that the router may not be responding.
+    fn note_silence(&self, error: &PluginError) {
+        if let PluginError::Timeout { .. }
+        | PluginError::NoAddress { .. }
+        | PluginError::Router(CallError::Silent { .. }) = error
+        {
+            self.router_timed_out.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns the client for the router. After a timeout, first checks briefly that the router responds again.
@@ -308,11 +325,6 @@ impl Plugin {
         }
         Ok(&self.router)
     }
-}
-
-/// Locks a part of the plugin's state. It is consistent wherever a panic could occur, so poisoning is ignored.
-fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -14,19 +14,19 @@ use weft_api::{CallError, Cidr, ContainerId};
 use weft_attach::{IFNAME, addresses_of, is_ifname};
 use weft_linux::container::attach::{InterfaceView, inspect};
 use weft_linux::net::netns::NetNs;
+use weft_plugin::{AddressSpace, Call, Role};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::dockerd::Dockerd;
 use super::link::{VethPair, announce};
 use super::network_options::{NetworkOptions, project_user, user, warn_of_ignored};
-use super::pool::AddressSpace;
 use super::protocol::{CreateEndpoint, CreateNetwork, EndpointRequest, NetworkRequest};
-use super::{Plugin, PluginError, Role, gateway_bridge, own_name};
+use super::{Driver, PluginError, gateway_bridge, own_name};
 
 /// The IPv4 multicast subnet, 224.0.0.0/4, to which a container on weft gets a route.
 const MULTICAST_SUBNET: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);
 
-impl Plugin {
+impl Driver {
     pub(super) async fn create_network(&self, request: CreateNetwork) -> Result<(), PluginError> {
         let options = NetworkOptions::from_request(&request.options)?;
         let router = self.router().await?;
@@ -60,9 +60,7 @@ impl Plugin {
             router.join_network(&key, &user, &JoinNetwork { multicast }).await?;
         }
 
-        for data in request.subnets() {
-            self.clear_pending_pools(&data.pool);
-        }
+        self.machine.call(Call::CreateNetwork(request.subnets().flat_map(|data| data.pool.parse()).collect())).await?;
         info!(network = request.network, %key, "Docker made a network");
         Ok(())
     }
@@ -152,7 +150,7 @@ impl Plugin {
         refuse_same_subnet(&others, &addresses)?;
         if self.role == Role::Host {
             let has_ipv6 = addresses.iter().any(|cidr| cidr.addr().is_ipv6());
-            self.gateway_bridge.prepare(self.reserved_addresses.running_docker().as_deref(), has_ipv6).await?;
+            self.gateway_bridge.prepare(self.running_docker().as_deref(), has_ipv6).await?;
         }
 
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;

@@ -9,10 +9,11 @@ use tracing::warn;
 use weft_api::endpoint::Owner;
 use weft_api::types::Network;
 use weft_api::{Cidr, ContainerId};
+use weft_plugin::Role;
 use weft_wire::{NetworkKey, NetworkKeyError};
 
+use super::PluginError;
 use super::protocol::Options;
-use super::{PluginError, Role};
 
 /// The option that names a Docker network's weft network.
 pub const NETWORK_OPTION: &str = "weft.network";

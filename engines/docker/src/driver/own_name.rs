@@ -29,7 +29,7 @@ pub(super) fn mend(dockerd: &Dockerd, addr: IpAddr) {
 }
 
 /// Mends the entries of a container for these addresses.
-pub(super) fn restore(dockerd: &Dockerd, id: &str, addresses: &[IpAddr]) -> io::Result<()> {
+pub(crate) fn restore(dockerd: &Dockerd, id: &str, addresses: &[IpAddr]) -> io::Result<()> {
     let Some(IpAddr::V4(addr)) = addresses.first() else {
         return Ok(());
     };

@@ -11,25 +11,6 @@
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-/// The mode of the plugin: local or swarm. Docker asks for it once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// The plugin serves the local networks of this host's daemon. It is a legacy plugin, found by its socket.
-    Host,
-    /// The plugin serves a swarm. Docker accepts only a managed plugin for that.
-    Swarm,
-}
-
-impl Role {
-    /// Returns Docker's name for the scope of this driver's networks.
-    pub(super) const fn scope(self) -> &'static str {
-        match self {
-            Self::Host => "local",
-            Self::Swarm => "global",
-        }
-    }
-}
-
 /// The part of a `NetworkDriver.AllocateNetwork` request that the plugin uses.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

@@ -13,14 +13,13 @@ use weft_attach::testing::{FakeRouter, cidr, on_a_host};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::reserved_addresses::DockerStatus;
 use super::*;
 
 const NETWORK: &str = "e4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd3d1a4c3be4cd";
 const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
 
 /// A fake dockerd that calls the plugin directly.
-struct Dockerd(Plugin);
+struct Dockerd(Arc<Driver>);
 
 impl Dockerd {
     /// Creates a local daemon that already has one network.
@@ -36,7 +35,15 @@ impl Dockerd {
     fn created(router: &FakeRouter, role: Role) -> Self {
         let user = super::network_options::user(NETWORK, role).unwrap();
         router.state().users.insert((user, NetworkKey::Default), true);
-        Self(Plugin::new(router.client.clone(), role))
+        Self::with(DriverConfig::new(router.client.clone(), role))
+    }
+
+    fn with(config: DriverConfig) -> Self {
+        Self(Driver::start(config).unwrap().0)
+    }
+
+    fn with_time_limit(router: Client, time_limit: Duration) -> Self {
+        Self::with(DriverConfig { time_limit, ..DriverConfig::new(router, Role::Host) })
     }
 
     async fn call(&self, call: &str, body: Value) -> Value {
@@ -115,8 +122,9 @@ fn released(pool: &str, address: &str) -> Value {
 /// Returns the held addresses whose records the next report to the router would leave out.
 async fn unneeded(router: &FakeRouter) -> Vec<Cidr> {
     let records = router.client.endpoints().await.unwrap();
-    let used = addresses_in_use(&router.client).await.unwrap();
-    let needed = needed(&records, Owner::DockerAddress, |addr| used.contains(&addr));
+    let used = plugged_addresses().await.unwrap();
+    let leases = AssignedAddresses::of(&router.client).all().unwrap();
+    let needed = Dockerd::of(router).0.machine.with(|plugin, now| plugin.needed_records(&records, &used, &leases, now));
     let others = records.of(Owner::DockerAddress).filter(|record| !needed.contains(&record.id));
     others.flat_map(|record| record.addresses.clone()).collect()
 }
@@ -380,7 +388,7 @@ async fn a_local_network_with_dockers_own_ipam_is_refused() {
 #[tokio::test]
 async fn a_swarm_may_assign_the_addresses_of_a_separate_network_outside_the_range() {
     let router = FakeRouter::start();
-    let dockerd = Dockerd(Plugin::new(router.client.clone(), Role::Swarm));
+    let dockerd = Dockerd::with(DriverConfig::new(router.client.clone(), Role::Swarm));
     let network = |subnet: &str, options: Value| {
         let data = json!({ "AddressSpace": "GlobalDefault", "Pool": subnet });
         let options = json!({ "com.docker.network.generic": options });
@@ -399,7 +407,7 @@ async fn a_swarm_may_assign_the_addresses_of_a_separate_network_outside_the_rang
 async fn without_a_router_only_calls_that_need_it_fail() {
     let folder = TempDir::new().unwrap();
     let client = Client::new(folder.path().join("weft.sock"));
-    let dockerd = Dockerd(Plugin::new(client, Role::Host));
+    let dockerd = Dockerd::with(DriverConfig::new(client, Role::Host));
     let pool = dockerd.pool("10.32.0.0/16", "").await;
     dockerd.ok("IpamDriver.RequestAddress", gateway(&pool, "")).await;
     let message = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "")).await;
@@ -414,7 +422,7 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     let time_limit = Duration::from_millis(800);
     let dockerd = || {
         let client = Client::new(&socket);
-        Dockerd(Plugin::with_timeout(client, Role::Host, time_limit))
+        Dockerd::with_time_limit(client, time_limit)
     };
     let pool = "weftlocal-10.32.0.0/16-10.32.0.0/16-00000001";
     for (call, body, why) in [
@@ -445,7 +453,7 @@ async fn a_call_is_short_after_the_client_has_given_up_on_the_router() {
     let socket = folder.path().join("weft.sock");
     let _mute = UnixListener::bind(&socket).unwrap();
     // With this time limit, the client's own ends first.
-    let dockerd = Dockerd(Plugin::with_timeout(Client::new(&socket), Role::Host, Duration::from_secs(20)));
+    let dockerd = Dockerd::with_time_limit(Client::new(&socket), Duration::from_secs(20));
     for why in ["does not answer within", "still does not answer after another 2s"] {
         let message = dockerd.refused("NetworkDriver.CreateNetwork", network()).await;
         assert!(message.contains(why), "{message}");
@@ -469,8 +477,10 @@ proptest! {
         let calls = ["IpamDriver.RequestPool", "IpamDriver.RequestAddress", "IpamDriver.ReleaseAddress",
             "NetworkDriver.CreateNetwork", "NetworkDriver.CreateEndpoint", "NetworkDriver.Join"];
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let plugin = Plugin::new(Client::new("/nonexistent/weft.sock"), Role::Host);
-        let answer = runtime.block_on(plugin.answer(calls[call], body.as_bytes(), None));
+        let answer = runtime.block_on(async {
+            let dockerd = Dockerd::with(DriverConfig::new(Client::new("/nonexistent/weft.sock"), Role::Host));
+            dockerd.0.answer(calls[call], body.as_bytes(), None).await
+        });
         prop_assert_eq!(answer.status, 200);
         prop_assert!(serde_json::from_slice::<Value>(&answer.body).is_ok());
     }

@@ -1,16 +1,15 @@
 //! Reports the Compose services with data of which this host has containers, so that the router can claim or close them.
 //!
-//! A copy must be known before it starts. So this task lists the containers itself as soon as one is created, and does
-//! not wait for the main loop, which may be inspecting a container that is slow to start.
+//! A copy must be known before it starts. So this chore lists the containers itself as soon as one is created, and does
+//! not wait for the check of the containers, which may be inspecting a container that is slow to start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Client;
 use weft_api::compose::State;
@@ -19,10 +18,11 @@ use weft_attach::docker_client::compose::Replica;
 use weft_attach::docker_client::model::{Network, Volume};
 use weft_attach::docker_client::storage::is_shared_folder;
 use weft_attach::docker_client::{Docker, DockerError, ListedContainer};
+use weft_plugin::Chore;
 use weft_wire::MacAddr;
 
+use super::Watch;
 use super::checkout::{Checkout, HostFiles};
-use super::projects::FILES_INTERVAL;
 use crate::compose_folder::{ComposeFolder, Homes};
 use crate::driver::is_our_driver;
 
@@ -38,7 +38,7 @@ pub(super) type Listing = (Instant, Arc<Vec<ListedContainer>>);
 
 /// What Docker has said about this host.
 #[derive(Debug, Clone, Default)]
-struct Facts {
+pub(super) struct Facts {
     /// The time at which the containers were asked for; `None` if that has to be done again.
     listed_at: Option<Instant>,
     containers: Arc<Vec<ListedContainer>>,
@@ -48,44 +48,48 @@ struct Facts {
     volumes: BTreeMap<String, Arc<Volume>>,
 }
 
-/// Reports each change of the containers, of their storage or of their projects' files. `creations` signals that a
-/// container or a network has been created, or a volume removed. `on_closed` gets the copies that the router has closed.
-/// Never returns.
-pub(super) async fn report_forever(
-    router: &Client,
-    docker: &Docker,
-    mut listings: watch::Receiver<Option<Listing>>,
-    creations: &Notify,
-    on_closed: impl Fn(Vec<DataCopy>),
-) -> anyhow::Error {
-    let host = HostFiles::of(docker);
-    let mut facts = Facts::default();
-    let mut version = 0;
-    loop {
-        let listing = listings.borrow_and_update().clone();
-        let mut pause = FILES_INTERVAL;
-        let mut has_copies = false;
-        match report(router, docker, &host, &mut facts, listing).await {
-            Ok(mut own) => {
-                has_copies = own.iter().any(|copy| !copy.is_plain);
-                if let Err(error) = ComposeFolder::beside(router.socket()).set_homes(&facts.homes(&own)) {
-                    debug!(%error, "Compose is not told of this host's homes");
-                }
-                own.retain(|copy| copy.role != Role::Home && !copy.is_plain);
-                on_closed(own);
-            }
+impl Watch {
+    /// Reports the copies, and notes which of them the router has closed. Returns the pause until a retry.
+    pub(super) async fn check_copies(&self, docker: &Docker, host: &HostFiles) -> Option<Duration> {
+        let (mut facts, listing) = {
+            let findings = &mut *self.findings.borrow_mut();
+            let facts = std::mem::take(&mut findings.storage);
+            (
+                if std::mem::take(&mut findings.has_creations) { Facts::default() } else { facts },
+                findings.listing.clone(),
+            )
+        };
+        let mut own = match report(&self.router, docker, host, &mut facts, listing).await {
+            Ok(own) => own,
             Err(error) => {
                 debug!(%error, "the copies of services with data cannot be reported");
-                facts = Facts::default();
-                pause = RETRY_DELAY;
+                return Some(RETRY_DELAY);
             }
+        };
+        if let Err(error) = ComposeFolder::beside(self.router.socket()).set_homes(&facts.homes(&own)) {
+            debug!(%error, "Compose is not told of this host's homes");
         }
-        tokio::select! {
-            () = creations.notified() => facts = Facts::default(),
-            Ok(()) = listings.changed() => {}
-            Ok(newer) = router.copies_change(version), if has_copies => version = newer,
-            () = sleep(pause) => {}
+        own.retain(|copy| !copy.is_plain);
+        if !own.is_empty() {
+            self.driver.machine.request(Chore::RemoteCopies);
         }
+        own.retain(|copy| copy.role != Role::Home);
+        let findings = &mut self.findings.borrow_mut();
+        findings.storage = facts;
+        if findings.closed != own {
+            findings.closed = own;
+            self.driver.machine.request(Chore::Containers);
+        }
+        None
+    }
+
+    /// Waits for some seconds until the copies of any host change, and then has this host's checked.
+    pub(super) async fn await_remote_copies(&self) -> anyhow::Result<()> {
+        let known = self.findings.borrow().copies_version;
+        let version = self.router.copies_change(known).await?;
+        self.findings.borrow_mut().copies_version = version;
+        self.driver.machine.request(Chore::Copies);
+        Ok(())
     }
 }
 
@@ -118,7 +122,7 @@ async fn report(
 }
 
 impl Facts {
-    /// Takes over the main loop's list if that is newer, and asks Docker for what is missing.
+    /// Takes over the list of the last check of the containers if that is newer, and asks Docker for what is missing.
     async fn refresh(&mut self, docker: &Docker, listing: Option<Listing>) -> Result<(), DockerError> {
         match (self.listed_at, listing) {
             (None, _) => {

@@ -8,7 +8,10 @@ use weft_attach::docker_client::model::Network;
 use weft_attach::docker_client::{Docker, DockerContainer, DockerError, Endpoint, ListedContainer};
 use weft_linux::container::docker_ports::DockerPort;
 
-use crate::driver::{Containers, PROJECT_OPTION, host_end, is_bridged};
+use crate::driver::{PROJECT_OPTION, host_end, is_bridged};
+
+/// All of Docker's containers, each with its endpoints on weft.
+pub(super) type OnWeft = BTreeMap<ListedContainer, Vec<Endpoint>>;
 
 /// A cache of Docker's descriptions. A container is inspected again when its entry in Docker's list changes.
 #[derive(Debug, Default)]
@@ -145,9 +148,11 @@ impl Inventory {
     }
 
     /// Pairs each container with the endpoints on the plugin's networks that it has while it runs.
-    pub(super) fn with_plugin_endpoints(&self, containers: &[ListedContainer]) -> Containers {
+    pub(super) fn with_plugin_endpoints(&self, containers: &[ListedContainer]) -> OnWeft {
         let paired = containers.iter().map(|container| {
-            (container.clone(), self.plugin_endpoints(container).filter(|_| container.running).cloned().collect())
+            let endpoints =
+                if container.running { self.plugin_endpoints(container).cloned().collect() } else { Vec::new() };
+            (container.clone(), endpoints)
         });
         paired.collect()
     }

@@ -3,23 +3,16 @@
 //! The report is repeated for as long as Docker answers, since the router doubts one that is old.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
-use tracing::debug;
-use weft_api::Client;
 use weft_api::compose::{ComposeService, PROJECT_LABEL};
 use weft_attach::docker_client::compose::Replica;
 use weft_attach::docker_client::{Docker, Endpoint, ListedContainer};
 
+use super::Watch;
 use super::checkout::{Checkout, HostFiles};
 use super::inventory::Inventory;
-use crate::jobs::Jobs;
 
-/// The interval at which the projects' files are read again.
-pub(super) const FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// The most containers that are reported for one service, so that its description fits an entry of gossip.
 const MAX_REPLICAS: usize = 64;
 
@@ -49,38 +42,18 @@ impl Member {
     }
 }
 
-/// Reports each change of the containers or of the files. Never returns.
-pub(super) async fn report_forever(
-    router: &Client,
-    docker: &Docker,
-    jobs: &Jobs,
-    mut lists: watch::Receiver<Vec<Member>>,
-) -> anyhow::Error {
-    let host = HostFiles::of(docker);
-    // The present list may be that of an earlier dockerd.
-    lists.mark_unchanged();
-    let _ = lists.changed().await;
-    loop {
-        let members = lists.borrow_and_update().clone();
-        if let Err(error) = report(router, docker, jobs, members, host.clone()).await {
-            debug!(%error, "the services of Compose projects cannot be reported");
+impl Watch {
+    /// Reports the services of the last list of containers, unless Docker is frozen, and that list may be out of date.
+    pub(super) async fn report_projects(&self, docker: &Docker, host: &HostFiles) -> anyhow::Result<()> {
+        if !docker.answers().await {
+            return Ok(self.router.doubt_compose_services().await?);
         }
-        while timeout(FILES_INTERVAL, lists.changed()).await.is_err() && !docker.answers().await {
-            let _ = router.doubt_compose_services().await;
-        }
+        let members = self.findings.borrow().members.clone();
+        let host = host.clone();
+        let mut services = spawn_blocking(move || describe_all(&members, &host)).await?;
+        self.jobs.add_outcomes(&mut services, docker).await?;
+        Ok(self.router.set_compose_services(&services).await?)
     }
-}
-
-async fn report(
-    router: &Client,
-    docker: &Docker,
-    jobs: &Jobs,
-    members: Vec<Member>,
-    host: HostFiles,
-) -> anyhow::Result<()> {
-    let mut services = spawn_blocking(move || describe_all(&members, &host)).await?;
-    jobs.add_outcomes(&mut services, docker).await?;
-    Ok(router.set_compose_services(&services).await?)
 }
 
 fn describe_all(members: &[Member], host: &HostFiles) -> Vec<ComposeService> {

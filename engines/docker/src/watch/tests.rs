@@ -1,19 +1,25 @@
 //! Tests of the watch loop, with a fake Docker and a fake router.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
 use serde_json::json;
-use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use weft_api::ContainerId;
 use weft_api::endpoint::Detach;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::AddName;
 use weft_attach::docker_client::ENDPOINT_PREFIX;
 use weft_attach::find::by_docker;
 use weft_attach::testing::{ENDPOINT, FakeDocker, FakeRouter, Sleeper, cidr, container, on_a_host};
-use weft_attach::{AttachOptions, Target, attach_found};
+use weft_attach::{AttachOptions, HOST_PREFIX, Target, attach_found};
+use weft_linux::Netlink;
 use weft_linux::net::netns::NetNs;
+use weft_plugin::Role;
 use weft_wire::NetworkKey;
 
 use super::*;
-use crate::driver::host_end;
+use crate::driver::{DriverConfig, host_end};
 
 const WEB: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 const DB: &str = "2f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
@@ -25,12 +31,24 @@ async fn interface(name: &str, alias: &str) {
     links.set_alias(name, alias).await.unwrap();
 }
 
+/// Starts a plugin, and returns its watch with the effects for that.
+fn start(router: &Client) -> (Watch, mpsc::UnboundedReceiver<Effect>) {
+    let (driver, effects) = Driver::start(DriverConfig::new(router.clone(), Role::Host)).unwrap();
+    let jobs = Arc::new(Jobs::in_folder(router.socket().parent().unwrap()));
+    (Watch::new(driver, "weft", false, watch::Sender::default(), jobs), effects)
+}
+
+/// Returns a watch whose chores the test runs itself.
+fn watch_of(router: &Client) -> Watch {
+    start(router).0
+}
+
 fn id(text: &str) -> ContainerId {
     ContainerId::new(text).unwrap()
 }
 
 /// Reconciles twice, because a project claims a container's aliases only once its names have been fetched.
-async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
+async fn reconcile_twice(watch: &Watch, docker: &Docker) {
     watch.reconcile(docker).await.unwrap();
     watch.reconcile(docker).await.unwrap();
 }
@@ -41,7 +59,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         docker.put(WEB, "web", true, "10.32.0.7");
         let api = docker.open().await;
         // The container's network is another driver's, so weft has no interface for it.
@@ -77,7 +95,7 @@ fn a_project_claims_a_containers_names_until_the_container_is_removed() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         let api = docker.open().await;
         let put = |running, address| {
             docker.put(DB, "shop-db-1", running, address);
@@ -90,8 +108,8 @@ fn a_project_claims_a_containers_names_until_the_container_is_removed() {
                 container["NetworkSettings"]["Networks"]["n"]["Aliases"] = json!(["db", "www"]);
             }
         };
-        let mut names = async || {
-            reconcile_twice(&mut watch, &api).await;
+        let names = async || {
+            reconcile_twice(&watch, &api).await;
             let names = router.names().into_iter().map(|(name, _)| name.replace(".weft.local", ""));
             Vec::from_iter(names.filter(|name| !name.ends_with("._docker")).collect::<BTreeSet<_>>()).join(" ")
         };
@@ -113,7 +131,7 @@ fn health_is_reported_to_the_router_only_when_it_changes() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         docker.put(WEB, "web", true, "10.32.0.7");
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         let api = docker.open().await;
@@ -138,7 +156,7 @@ fn the_report_lists_running_stopped_and_just_ended_containers() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         docker.put(WEB, "web", true, "10.32.0.7");
         docker.put(DB, "db", false, "");
         for (holder, address) in
@@ -156,7 +174,7 @@ fn the_report_lists_running_stopped_and_just_ended_containers() {
         assert_eq!((report.stopped, report.just_ended), (vec![id(DB)], vec![]));
 
         // Docker's list lags behind its events, and no new address can be allocated.
-        watch.events.lock().unwrap().ended.insert(id(WEB), Instant::now());
+        watch.findings.borrow_mut().events.ended.insert(id(WEB), Instant::now());
         router.state().leased = false;
         router.state().synced.again_in_ms = Some(1500);
         assert_eq!(watch.reconcile(&api).await.unwrap(), Some(Duration::from_millis(1500)));
@@ -174,10 +192,10 @@ fn each_event_triggers_a_check_until_the_event_stream_ends() {
         let docker = FakeDocker::start();
         let (sender, events) = mpsc::channel(1);
         docker.contents().events = Some(events);
-        let mut watch = Watch::new(router.client.clone());
-        let api = docker.open().await;
+        let (watch, mut effects) = start(&router.client);
+        let api = Arc::new(docker.open().await);
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
-        let listening = watch.until_events_end(&api, || {}, || {});
+        let listening = watch.follow(&api, &mut effects);
         let happening = async {
             let named = async |count| {
                 while router.names().len() != count {
@@ -203,7 +221,7 @@ fn an_attached_container_follows_docker_renames_unless_named_by_hand() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         let api = docker.open().await;
         interface("weftpl1", WEB).await;
         Netlink::new().unwrap().rename("other", "one").await.unwrap();
@@ -225,8 +243,8 @@ fn an_attached_container_follows_docker_renames_unless_named_by_hand() {
         assert_eq!(names(), [record("chosen", 2), record("web", 1)]);
         // A new plugin process takes over, and knows only of the rename event.
         let renamed = (id(WEB), "web".to_owned());
-        let mut watch = Watch::new(router.client.clone());
-        watch.events.lock().unwrap().renamed.push(renamed);
+        let watch = watch_of(&router.client);
+        watch.findings.borrow_mut().events.renamed.push(renamed);
         docker.put(WEB, "old", true, "172.18.0.2");
         docker.put(DB, "new", true, "");
         watch.reconcile(&api).await.unwrap();
@@ -242,14 +260,13 @@ fn a_rename_is_followed_when_the_container_was_first_seen_under_its_new_name() {
         on_a_host(move || async move {
             let router = FakeRouter::start();
             let docker = FakeDocker::start();
-            let mut watch = Watch::new(router.client.clone());
+            let watch = watch_of(&router.client);
             let api = docker.open().await;
             interface("weftpl1", WEB).await;
             docker.put(WEB, "old", true, "");
             let addr = IpAddr::from([10, 32, 0, 1]);
             let name = AddName { name: "web.weft.local".to_owned(), container: id(WEB), addr };
-            let events = Arc::clone(&watch.events);
-            let announce = || events.lock().unwrap().record(Event::Renamed(id(WEB), "web".to_owned()));
+            let announce = || watch.handle_event(Event::Renamed(id(WEB), "web".to_owned()));
             if is_renamed_during_the_check {
                 // The check has asked for the router's records before the attach registered the name.
                 let (checked, ()) = tokio::join!(biased; watch.reconcile(&api), async { announce() });
@@ -272,7 +289,7 @@ fn a_name_that_a_container_had_only_between_list_and_inspect_does_not_stay() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let docker = FakeDocker::start();
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         let api = docker.open().await;
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
         let has = |name: &str| router.names().iter().any(|(held, _)| *held == format!("{name}.weft.local"));
@@ -325,7 +342,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
             sleep(Duration::from_millis(5)).await;
         }
         docker.put(WEB, "web", false, "");
-        let mut watch = Watch::new(router.client.clone());
+        let watch = watch_of(&router.client);
         router.client.detach(&id(WEB), &Detach::Stop { of_engine: Vec::new() }).await.unwrap();
         assert_eq!(router.names(), []);
         let (ns, _process) = run();
@@ -355,15 +372,14 @@ async fn a_container_that_failed_to_start_because_of_weft_is_retried_with_backof
         docker.contents().containers.insert(id, container);
     }
     let api = docker.open().await;
-    let plugin = Plugin::new(Client::new("/nonexistent"), crate::driver::Role::Host);
-    let upkeep = Upkeep { plugin: &plugin, docker_network: None };
-    let mut tries = BTreeMap::new();
+    let router = FakeRouter::start();
+    let watch = watch_of(&router.client);
     docker.contents().refuse_start = true;
     for _ in 0..3 {
-        failed_starts::start(upkeep, &api, &mut tries, "weft", false).await.unwrap();
+        watch.retry_failed_starts(&api).await.unwrap();
         assert_eq!(docker.contents().started, ["always"], "not again at once");
     }
     docker.contents().refuse_start = false;
-    failed_starts::start(upkeep, &api, &mut BTreeMap::new(), "weft", false).await.unwrap();
+    watch_of(&router.client).retry_failed_starts(&api).await.unwrap();
     assert_eq!(docker.contents().started, ["always", "always"]);
 }

@@ -15,21 +15,22 @@ use weft_api::Client;
 use weft_api::endpoint::{Endpoints, Owner};
 use weft_linux::Netlink;
 use weft_linux::container::docker_ports::{DockerPort, NewPorts};
+use weft_plugin::Chore;
 
-use crate::driver::holders::{new_holder, reserve_within};
-use crate::driver::{ANSWER_TIMEOUT, Plugin, network, own_name};
+use crate::driver::holders::{new_holder, reserve};
+use crate::driver::{ANSWER_TIMEOUT, Driver, network, own_name};
 
 /// The interval at which ports are looked for if the kernel announces no change.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after an adoption has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-impl Plugin {
+impl Driver {
     /// Adopts the containers on Docker's bridges, for the life of the process.
     ///
     /// # Errors
     /// The host's links cannot be watched.
-    pub async fn adopt_containers(self: Arc<Self>) -> anyhow::Result<()> {
+    pub(crate) async fn adopt_containers(self: Arc<Self>) -> anyhow::Result<()> {
         let links = Netlink::new()?;
         let mut ports = NewPorts::new(links.clone());
         let mut adoptions: BTreeMap<String, JoinHandle<()>> = BTreeMap::new();
@@ -57,7 +58,7 @@ impl Plugin {
                 warn!(port = port.name, %error, "a container on Docker's bridge has no network for now");
             }
         }
-        self.bridged.adopted.notify_one();
+        self.machine.request(Chore::Containers);
     }
 
     async fn adopt(&self, links: &Netlink, port: &DockerPort) -> anyhow::Result<()> {
@@ -92,7 +93,7 @@ async fn register(router: &Client, records: &Endpoints, endpoint: &str, port: &D
     for cidr in addresses {
         if router.holders(cidr.addr()).await?.is_empty() {
             router.add_pool(cidr.subnet()).await?;
-            reserve_within(router, &new_holder(Owner::DockerAddress)?, *cidr, RETRY_DELAY).await?;
+            reserve(router, &new_holder()?, *cidr, Some(RETRY_DELAY)).await?;
         }
     }
     let (holder, request) = network::record(endpoint, port.network.clone(), mac, &port.name, addresses)?;

@@ -11,25 +11,19 @@ use tokio::time::sleep;
 use tracing::debug;
 use weft_linux::container::docker_queries::{EarlyKey, EarlyRedirects};
 
-use crate::driver::Plugin;
-use crate::driver::dockerd::{Dockerd, Starting};
+use crate::driver::Driver;
+use crate::driver::dockerd::Dockerd;
 
 /// The time after which a container that has got no port is taken to have failed.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Plugin {
-    /// Makes the plugin redirect the queries of starting containers, for a forwarder that takes them from here.
-    #[must_use]
-    pub fn with_early_redirects(mut self, redirects: Arc<EarlyRedirects>) -> Self {
-        self.bridged.early_redirects = Some(redirects);
-        self
-    }
-
+impl Driver {
     /// Redirects the queries of all containers that dockerd is starting on the network with this name.
-    pub(super) async fn redirect_starting(&self, dockerd: &Dockerd, starting: &[Starting], network: &str) {
+    pub(super) async fn redirect_starting(&self, dockerd: &Dockerd, network: &str) {
         let Some(redirects) = self.bridged.early_redirects.clone() else {
             return;
         };
+        let starting = dockerd.starting();
         let joining = starting.iter().filter(|found| found.record.networks.iter().any(|joined| joined.name == network));
         let namespaces = Vec::from_iter(joining.filter_map(|container| dockerd.namespace(container)));
         let installing = Arc::clone(&redirects);

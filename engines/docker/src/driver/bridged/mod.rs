@@ -20,7 +20,7 @@ mod networks;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::Mutex;
 use weft_linux::container::docker_queries::EarlyRedirects;
 
 use super::dockerd::Dockerd;
@@ -34,7 +34,7 @@ pub const BRIDGE_IPAM: &str = "weft-bridge";
 pub const BRIDGE_SUFFIX: &str = "-bridge";
 
 /// The plugin's state for the networks on Docker's bridges.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Bridged {
     /// A lock that keeps an older list of Docker's bridges from overtaking a newer one.
     reporting: Mutex<()>,
@@ -42,11 +42,13 @@ pub(super) struct Bridged {
     dockerd: AtomicU32,
     /// The place for the redirections of starting containers' queries; `None` if nobody would answer those.
     early_redirects: Option<Arc<EarlyRedirects>>,
-    /// The signal that a port has been adopted.
-    pub(super) adopted: Notify,
 }
 
 impl Bridged {
+    pub(super) fn new(early_redirects: Option<Arc<EarlyRedirects>>) -> Self {
+        Self { reporting: Mutex::default(), dockerd: AtomicU32::default(), early_redirects }
+    }
+
     fn dockerd(&self) -> Option<Dockerd> {
         Dockerd::of(self.dockerd.load(Ordering::Relaxed))
     }

@@ -17,8 +17,8 @@ use weft_linux::switch::docker_bridges::joined;
 use weft_wire::NetworkKey;
 
 use crate::driver::gateway_bridge::short_id;
-use crate::driver::holders::reserve_within;
-use crate::driver::{MTU_OPTION, NETWORK_OPTION, Plugin, PluginError, is_bridged};
+use crate::driver::holders::reserve;
+use crate::driver::{Driver, MTU_OPTION, NETWORK_OPTION, PluginError, is_bridged};
 
 /// The option that lists the addresses which only containers get that ask for them, separated by commas.
 pub const FIXED_OPTION: &str = "weft.fixed";
@@ -43,7 +43,7 @@ pub(in crate::driver) fn subnet_ranges() -> [Cidr; 2] {
     SUBNET_RANGES.map(|(first, prefix)| Cidr::of(first.into(), prefix))
 }
 
-impl Plugin {
+impl Driver {
     /// Returns the bridge with this subnet, once the router has joined it. A starting dockerd answers no questions, so
     /// the router remembers the bridges.
     pub(super) async fn joined_bridge(&self, subnet: Cidr) -> Result<DockerBridge, PluginError> {
@@ -54,22 +54,23 @@ impl Plugin {
             let joined = joined(&links).await?;
             let mut known = self.router().await?.docker_bridges().await?;
             known.retain(|bridge| joined.contains(&bridge.name) && bridge.subnets().any(|own| own == subnet));
-            if let Some(bridge) = known.pop().filter(|_| has_gate()) {
+            if let Some(bridge) = known.pop()
+                && has_gate()
+            {
                 return Ok(bridge);
             }
-            match self.reserved_addresses.running_docker().filter(|_| !is_reported) {
-                Some(docker) => {
-                    self.report_bridges(&docker).await?.remove(&subnet).map_or(Ok(()), Err)?;
-                    is_reported = true;
-                }
-                None => sleep(JOIN_POLL_INTERVAL).await,
+            if !is_reported && let Some(docker) = self.running_docker() {
+                self.report_bridges(&docker).await?.remove(&subnet).map_or(Ok(()), Err)?;
+                is_reported = true;
+            } else {
+                sleep(JOIN_POLL_INTERVAL).await;
             }
         }
         Err(PluginError::NotJoined(subnet))
     }
 
     /// Brings the router's bridges and its reservations for them up to date with Docker.
-    pub(in crate::driver) async fn check_bridges(&self, docker: &Docker) -> anyhow::Result<()> {
+    pub(crate) async fn check_bridges(&self, docker: &Docker) -> anyhow::Result<()> {
         self.report_bridges(docker).await?;
         self.reserve_own_addresses(&docker.networks_with(is_bridged).await?).await
     }
@@ -108,7 +109,7 @@ impl Plugin {
             let reserved = async {
                 self.joined_bridge(cidr.subnet()).await?;
                 self.router.add_pool(cidr.subnet()).await?;
-                anyhow::Ok(reserve_within(&self.router, &holder, cidr, RESERVATION_TIMEOUT).await?)
+                anyhow::Ok(reserve(&self.router, &holder, cidr, Some(RESERVATION_TIMEOUT)).await?)
             };
             if let Err(error) = reserved.await {
                 debug!(%cidr, %error, "an address of Docker's is left to another host");

@@ -14,7 +14,7 @@ mod plan;
 use std::time::Duration;
 
 use anyhow::bail;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, warn};
@@ -39,19 +39,14 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The interval at which the tables are checked, besides when something changes.
 const TABLE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval at which a sound bridge is checked while Docker has no events.
-const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval at which a faulty bridge is checked, since a change of the firewall is no event.
-const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The plugin's knowledge of the gateway bridge.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct GatewayBridge {
     known: watch::Sender<Known>,
     /// The history, which is locked while the bridge is replaced.
     history: Mutex<History>,
-    check_requested: Notify,
-    pub(super) socket: Option<OwnedSocket>,
+    socket: Option<OwnedSocket>,
 }
 
 /// The events that hold up a replacement of the bridge.
@@ -84,6 +79,10 @@ impl Known {
 }
 
 impl GatewayBridge {
+    pub(super) fn new(socket: Option<OwnedSocket>) -> Self {
+        Self { known: watch::Sender::default(), history: Mutex::default(), socket }
+    }
+
     /// Keeps the tables in step with the bridge's containers, and restores them if they are lost. Never returns
     /// without an error.
     pub(super) async fn guard(&self) -> anyhow::Result<()> {
@@ -128,21 +127,6 @@ impl GatewayBridge {
     /// Waits for the end of a replacement that is under way.
     pub(super) async fn finish(&self) {
         drop(self.history.lock().await);
-    }
-
-    /// Requests a check, after Docker's networks or containers have changed.
-    pub(super) fn request_check(&self) {
-        self.check_requested.notify_one();
-    }
-
-    /// Checks the bridge on request and periodically. Never returns.
-    pub(super) async fn check_forever(&self, docker: &Docker, router: &Client, may_renew: bool) -> anyhow::Error {
-        let mut interval = FAULT_CHECK_INTERVAL;
-        loop {
-            let _ = timeout(interval, self.check_requested.notified()).await;
-            let is_sound = self.check(docker, router, may_renew).await;
-            interval = if is_sound { IDLE_CHECK_INTERVAL } else { FAULT_CHECK_INTERVAL };
-        }
     }
 
     /// Renews the bridge if that is due, and reports what is still wrong to the router. Returns true if nothing is.

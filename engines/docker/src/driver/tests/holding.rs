@@ -1,5 +1,7 @@
 //! Tests of how long addresses and routes are held: for swarm tasks, restarting containers, and leftover endpoints.
 
+use std::collections::BTreeMap;
+
 use weft_api::endpoint::Detach;
 use weft_attach::testing::container;
 use weft_attach::{AttachOptions, Target, attach};
@@ -10,12 +12,17 @@ fn without_prefix(cidr: &str) -> &str {
     cidr.split('/').next().unwrap()
 }
 
+fn with_address_book(router: &FakeRouter, state: &TempDir) -> Dockerd {
+    let state_dir = Some(state.path().to_owned());
+    Dockerd::with(DriverConfig { state_dir, ..DriverConfig::new(router.client.clone(), Role::Host) })
+}
+
 /// Requests an address for a named container, and waits until the address book in `state` has it.
 async fn address_for(dockerd: &Dockerd, pool: &str, name: &str, state: &TempDir) -> String {
     let body = json!({ "PoolID": pool, "Address": "", "Options": { "com.docker.network.endpoint.name": name } });
     let given = dockerd.ok("IpamDriver.RequestAddress", body).await["Address"].as_str().unwrap().to_owned();
     let noted = async {
-        while BookFile::new(state.path()).read().get(cidr(&given).addr()).is_none() {
+        while !former_addresses(state.path()).contains(&cidr(&given).addr()) {
             tokio::task::yield_now().await;
         }
     };
@@ -93,7 +100,7 @@ fn only_a_container_address_without_an_interface_or_a_lease_is_unneeded() {
         assert_eq!(unneeded(&router).await, []);
         let left = dockerd.address(&pool, "").await;
         assert_eq!(unneeded(&router).await, []);
-        Leases::of(&router.client).clear().unwrap();
+        AssignedAddresses::of(&router.client).clear().unwrap();
         assert_eq!(unneeded(&router).await, [cidr(&left)]);
     });
 }
@@ -109,7 +116,7 @@ fn an_address_without_an_interface_goes_to_nobody_else_until_docker_releases_it(
 
         // A new plugin looks for addresses that are kept for restarting containers.
         let dockerd = Dockerd::of(&router);
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.0.set_docker(None);
         assert_ne!(dockerd.address(&pool, "").await, first);
         // The router loses the address.
         for holder in router.client.holders(cidr(&first).addr()).await.unwrap() {
@@ -125,14 +132,14 @@ fn an_address_without_an_interface_goes_to_nobody_else_until_docker_releases_it(
 #[tokio::test]
 async fn a_subnet_that_docker_rejected_is_not_offered_again() {
     let router = FakeRouter::start();
-    let dockerd = Dockerd(Plugin::with_timeout(router.client.clone(), Role::Host, Duration::from_millis(400)));
+    let dockerd = Dockerd::with_time_limit(router.client.clone(), Duration::from_millis(400));
     let pool = dockerd.pool("", "").await;
     let again = || json!({ "AddressSpace": "weftlocal", "Pool": "" });
     let message = dockerd.refused("IpamDriver.RequestPool", again()).await;
     assert!(message.contains("--subnet 10.32.0.0/16"), "{message}");
     // The same subnet is accepted if the user names it.
     dockerd.pool("10.32.0.0/16", "").await;
-    dockerd.0.pending_pools.lock().unwrap().clear();
+    dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
     let first = dockerd.pool("", "").await;
     // Another network that is made at the same time waits for the first.
     let (released, ()) = tokio::join!(dockerd.ok("IpamDriver.RequestPool", again()), async {
@@ -168,7 +175,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
         assert_eq!(joined('a', one).await, 2);
         assert_eq!(joined('b', one).await, 0);
         assert_eq!(joined('c', other).await, 2);
-        let used = addresses_in_use(&router.client).await.unwrap();
+        let used = plugged_addresses().await.unwrap();
         assert_eq!(used.len(), 6, "{used:?}");
         assert!(used.contains(&"fd57:a::1".parse().unwrap()));
         for first in ['a', 'b'] {
@@ -234,13 +241,12 @@ fn restarting_containers_reuse_their_addresses_when_allocation_is_fenced() {
 
         // Docker shuts down and stops its containers.
         router.state().leased = true;
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.0.set_docker(None);
         let gone = released(&pool, without_prefix(&now[0]));
         dockerd.ok("IpamDriver.ReleaseAddress", gone.clone()).await;
         assert_eq!(router.held().len(), 3);
         assert_eq!(dockerd.address(&pool, "").await, now[0]);
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unknown);
-        dockerd.ok("IpamDriver.ReleaseAddress", gone).await;
+        Dockerd::of(&router).ok("IpamDriver.ReleaseAddress", gone).await;
         assert_eq!(router.held().len(), 2);
     });
 }
@@ -251,7 +257,7 @@ fn containers_that_docker_names_get_their_own_addresses_after_a_reboot_in_any_or
     on_a_host(|| async {
         let router = FakeRouter::start();
         let state = TempDir::new().unwrap();
-        let boot = || Dockerd(Dockerd::of(&router).0.with_address_book(state.path()));
+        let boot = || with_address_book(&router, &state);
         let request = async |dockerd: &Dockerd, pool: &str, name: &str| address_for(dockerd, pool, name, &state).await;
         let dockerd = boot();
         let pool = dockerd.network().await;
@@ -261,7 +267,7 @@ fn containers_that_docker_names_get_their_own_addresses_after_a_reboot_in_any_or
         }
 
         let dockerd = boot();
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.0.set_docker(None);
         for address in before.values() {
             dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, without_prefix(address))).await;
         }
@@ -281,7 +287,7 @@ fn a_kept_address_that_was_asked_for_by_number_goes_to_no_other_container() {
         let dockerd = Dockerd::of(&router);
         let pool = dockerd.network().await;
         let fixed = dockerd.address(&pool, "10.32.7.7").await;
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.0.set_docker(None);
         dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
         assert_ne!(dockerd.address(&pool, "").await, fixed);
         assert_eq!(dockerd.address(&pool, "10.32.7.7").await, fixed);
@@ -296,7 +302,7 @@ fn an_address_that_an_earlier_plugin_has_kept_can_be_asked_for() {
         let earlier = Dockerd::of(&router);
         let pool = earlier.network().await;
         let fixed = earlier.address(&pool, "10.32.7.7").await;
-        earlier.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        earlier.0.set_docker(None);
         earlier.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.7.7")).await;
         assert_eq!(Dockerd::of(&router).address(&pool, "10.32.7.7").await, fixed);
         assert_eq!(router.held().len(), 1);
@@ -309,7 +315,7 @@ fn containers_that_stop_while_the_router_is_down_get_their_addresses_back() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let state = TempDir::new().unwrap();
-        let dockerd = Dockerd(Dockerd::of(&router).0.with_address_book(state.path()));
+        let dockerd = with_address_book(&router, &state);
         let pool = dockerd.network().await;
         let chosen = address_for(&dockerd, &pool, "db", &state).await;
         let fixed = dockerd.address(&pool, "10.32.7.7").await;
@@ -333,7 +339,7 @@ fn one_of_several_requests_at_once_gets_an_address_whether_it_is_new_or_kept() {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
         let pool = dockerd.network().await;
-        dockerd.0.reserved_addresses.set_docker_status(DockerStatus::Unavailable);
+        dockerd.0.set_docker(None);
         let request = || dockerd.call("IpamDriver.RequestAddress", released(&pool, "10.32.7.7"));
         for _ in 0..20 {
             let answers: [Value; 3] = tokio::join!(request(), request(), request()).into();
@@ -351,8 +357,10 @@ fn an_address_that_a_swarm_node_has_chosen_goes_to_nobody_else() {
         let node = Dockerd::of_swarm(&router);
         let pool = node.pool("", "").await;
         let first = node.address(&pool, "").await;
-        node.0.reserved_addresses.request_scan();
         assert_ne!(node.address(&pool, "").await, first);
-        assert!(Leases::of(&router.client).all().unwrap().is_empty(), "a managed plugin cannot write leases");
+        assert!(
+            AssignedAddresses::of(&router.client).all().unwrap().is_empty(),
+            "a managed plugin cannot write leases"
+        );
     });
 }

@@ -4,106 +4,131 @@
 //! plugin. Invariant: parsing an id yields the pool it was made from.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
-use anyhow::{Context, bail, ensure};
+use thiserror::Error;
 use weft_api::{Cidr, ContainerId};
 
-weft_wire::labelled! {
-    /// A Docker address space, which determines who assigns the addresses of a pool.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub(crate) enum AddressSpace {
-        /// Each host assigns addresses to its own containers.
-        Local = "weftlocal",
-        /// A swarm's manager assigns addresses to the containers of all hosts.
-        Global = "weftglobal",
-    }
+/// A Docker address space, which determines who assigns the addresses of a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressSpace {
+    /// Each host assigns addresses to its own containers.
+    Local,
+    /// A swarm's manager assigns addresses to the containers of all hosts.
+    Global,
 }
 
 /// An address pool. Its id is `SPACE-SUBNET-RANGE-TAG`, or `weave-SUBNET-RANGE` if Weave Net created the network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Pool {
-    pub(crate) space: AddressSpace,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pool {
+    /// The address space that the pool is in.
+    pub space: AddressSpace,
     /// The network's subnet, which gives the addresses their prefix length.
-    pub(crate) subnet: Cidr,
+    pub subnet: Cidr,
     /// The part of the subnet that addresses are taken from.
-    pub(crate) range: Cidr,
+    pub range: Cidr,
     /// A random number that distinguishes two pools of one subnet.
     pub(crate) tag: u32,
 }
 
-impl FromStr for AddressSpace {
-    type Err = anyhow::Error;
+/// The reason why a pool or its id is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum PoolError {
+    /// The name of the address space is unknown.
+    #[error("{0:?} is not an address space of this plugin")]
+    Space(String),
+    /// The id has another form.
+    #[error("{0:?} is not an address pool of this plugin")]
+    Id(String),
+    /// The subnet or the range has host bits.
+    #[error("{0} is not a subnet: bits after the first {prefix} are set", prefix = .0.prefix())]
+    HostBits(Cidr),
+    /// The range, which comes first, is not within the subnet.
+    #[error("the range {0} is not a part of the subnet {1}")]
+    Range(Cidr, Cidr),
+}
 
-    fn from_str(text: &str) -> anyhow::Result<Self> {
+impl AddressSpace {
+    /// Returns the name by which dockerd knows the address space.
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Local => "weftlocal",
+            Self::Global => "weftglobal",
+        }
+    }
+}
+
+impl FromStr for AddressSpace {
+    type Err = PoolError;
+
+    fn from_str(text: &str) -> Result<Self, PoolError> {
         match text {
             "weftlocal" | "weavelocal" | "weave" => Ok(Self::Local),
             "weftglobal" | "weaveglobal" => Ok(Self::Global),
-            _ => bail!("{text:?} is not an address space of this plugin"),
+            _ => Err(PoolError::Space(text.to_owned())),
         }
     }
 }
 
 impl Pool {
     /// Creates a pool that allocates from `range`, or from the whole subnet if there is none.
-    pub(crate) fn new(space: AddressSpace, subnet: Cidr, range: Option<Cidr>, tag: u32) -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// One of the two is no subnet, or the range is not within the subnet.
+    pub fn new(space: AddressSpace, subnet: Cidr, range: Option<Cidr>, tag: u32) -> Result<Self, PoolError> {
         let range = range.unwrap_or(subnet);
-        for cidr in [subnet, range] {
-            ensure!(cidr.subnet() == cidr, "{cidr} is not a subnet: bits after the first {} are set", cidr.prefix());
+        if let Some(cidr) = [subnet, range].into_iter().find(|cidr| cidr.subnet() != *cidr) {
+            return Err(PoolError::HostBits(cidr));
         }
-        ensure!(
-            range.prefix() >= subnet.prefix() && subnet.contains(range.addr()),
-            "the range {range} is not a part of the subnet {subnet}"
-        );
+        if range.prefix() < subnet.prefix() || !subnet.contains(range.addr()) {
+            return Err(PoolError::Range(range, subnet));
+        }
         Ok(Self { space, subnet, range, tag })
     }
 
-    /// Formats an address with the prefix length of the pool's subnet.
-    pub(crate) fn with_prefix(&self, addr: IpAddr) -> String {
-        format!("{addr}/{}", self.subnet.prefix())
-    }
-
-    /// Marks a record's id as holding an address that this pool has chosen, as opposed to a fixed one.
-    pub(crate) fn allocation_id(&self, holder: &ContainerId) -> anyhow::Result<ContainerId> {
-        Ok(ContainerId::new(format!("{holder}-{:08x}", self.tag))?)
+    /// Returns the end of the id of a record whose address this pool has chosen, as opposed to a fixed one.
+    pub(crate) fn allocation_mark(&self) -> String {
+        format!("-{:08x}", self.tag)
     }
 
     /// Returns whether a record holds an address that this pool has chosen for a container of this host.
-    pub(crate) fn has_allocated(&self, holder: &ContainerId) -> bool {
-        self.space == AddressSpace::Local && holder.as_str().ends_with(&format!("-{:08x}", self.tag))
+    pub(crate) fn has_allocated(&self, record: &ContainerId) -> bool {
+        self.space == AddressSpace::Local && record.as_str().ends_with(&self.allocation_mark())
     }
 }
 
 impl fmt::Display for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}-{:08x}", self.space, self.subnet, self.range, self.tag)
+        write!(f, "{}-{}-{}-{:08x}", self.space.label(), self.subnet, self.range, self.tag)
     }
 }
 
 impl FromStr for Pool {
-    type Err = anyhow::Error;
+    type Err = PoolError;
 
-    fn from_str(text: &str) -> anyhow::Result<Self> {
-        let not_ours = || format!("{text:?} is not an address pool of this plugin");
+    fn from_str(text: &str) -> Result<Self, PoolError> {
         let parts: Vec<&str> = text.split('-').collect();
         let (space, subnet, range, tag) = match parts[..] {
             [space @ "weave", subnet, range] => (space, subnet, range, "0"),
             [space, subnet, range, tag] => (space, subnet, range, tag),
-            _ => bail!(not_ours()),
+            _ => return Err(PoolError::Id(text.to_owned())),
         };
-        let tag = u32::from_str_radix(tag, 16).with_context(not_ours)?;
-        Self::new(space.parse()?, subnet.parse()?, Some(range.parse()?), tag)
+        match (subnet.parse(), range.parse(), u32::from_str_radix(tag, 16)) {
+            (Ok(subnet), Ok(range), Ok(tag)) => Self::new(space.parse()?, subnet, Some(range), tag),
+            _ => Err(PoolError::Id(text.to_owned())),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use proptest::prelude::*;
 
     use super::*;
 
-    fn pool(subnet: &str, range: Option<&str>) -> anyhow::Result<Pool> {
+    fn pool(subnet: &str, range: Option<&str>) -> Result<Pool, PoolError> {
         let range = range.map(|range| range.parse().unwrap());
         Pool::new(AddressSpace::Local, subnet.parse().unwrap(), range, 7)
     }
