@@ -114,10 +114,18 @@ pub(crate) enum Broken {
     NodesOutvoted,
     /// A recreated Node object is taken for the old one.
     NoNodeUid,
+    /// A new plugin does not know which container has had which address.
+    NoAddressBook,
+    /// A new plugin looks for kept addresses only after its first release.
+    UnseenKeptAddresses,
+    /// The port of a container that has ended with a crashed dockerd stays.
+    OrphanedPorts,
+    /// A new router does not know the addresses of stopped containers.
+    NoFormerAddresses,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 54] = [
+    pub(crate) const ALL: [Self; 58] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -172,6 +180,10 @@ impl Broken {
         Self::PartialTakeover,
         Self::NodesOutvoted,
         Self::NoNodeUid,
+        Self::NoAddressBook,
+        Self::UnseenKeptAddresses,
+        Self::OrphanedPorts,
+        Self::NoFormerAddresses,
     ];
 
     /// Returns the rule's name on the command line.
@@ -232,6 +244,10 @@ impl Broken {
             Self::PartialTakeover => "all-nodes",
             Self::NodesOutvoted => "nodes-vote",
             Self::NoNodeUid => "node-uid",
+            Self::NoAddressBook => "address-book",
+            Self::UnseenKeptAddresses => "kept-addresses",
+            Self::OrphanedPorts => "orphaned-ports",
+            Self::NoFormerAddresses => "former-addresses",
         }
     }
 
@@ -293,6 +309,10 @@ impl Broken {
             Self::PartialTakeover => "a deleted node is taken over only while all listed nodes are reachable",
             Self::NodesOutvoted => "a node votes for a takeover only while all listed nodes are reachable",
             Self::NoNodeUid => "a recreated Node object is no lease on what its peer owned",
+            Self::NoAddressBook => "a new plugin reads which container has had which address",
+            Self::UnseenKeptAddresses => "a new plugin reuses the addresses that its predecessor has kept",
+            Self::OrphanedPorts => "the port of a released address is deleted",
+            Self::NoFormerAddresses => "a new router gives out the addresses of stopped containers last",
         }
     }
 
@@ -352,6 +372,11 @@ impl Broken {
             Self::NoServiceAddresses => &["takes the address"],
             Self::NoSources => &["reaches", "draws", "takes the address"],
             Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => &["may both use", "is used by"],
+            Self::NoAddressBook => &["comes back at another address", "at which clients know"],
+            Self::UnseenKeptAddresses | Self::OrphanedPorts => {
+                &["comes back at another address", "is refused its fixed address"]
+            }
+            Self::NoFormerAddresses => &["at which clients know"],
         }
     }
 
@@ -401,6 +426,7 @@ impl Broken {
                 "stolen"
             }
             Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => "kubernetes",
+            Self::NoAddressBook | Self::UnseenKeptAddresses | Self::OrphanedPorts | Self::NoFormerAddresses => "plugin",
         };
         Some(name)
     }

@@ -25,6 +25,8 @@ pub(crate) enum Request {
     Claim(usize),
     /// A step of a client in the story `endpoints`.
     Client(usize),
+    /// A step of Docker's plugin, with a random number.
+    Plugin(u64),
     Name(usize),
     /// A change of a container's labels, with the policies that isolated the container when it was sent.
     Labels(usize, Vec<PolicyModel>),
@@ -102,6 +104,7 @@ impl World {
                 }
             }
             (Request::Client(c), ReplyData::Attached(registered)) => self.record_client_reply(c, Ok(registered)),
+            (Request::Plugin(number), answer) => drop(self.model.plugin_replies.insert(number, Ok(answer))),
             (Request::Claim(c), _) => self.model.record_answer(c),
             (Request::Labels(c, isolating), _) => self.record_labels(c, &isolating),
             (Request::Change(number), _) => self.record_change(number, CommandOutcome::Done),
@@ -127,6 +130,7 @@ impl World {
                 self.model.errors.push((c, failure));
             }
             Request::Client(c) => self.record_client_reply(c, Err(failure)),
+            Request::Plugin(number) => drop(self.model.plugin_replies.insert(number, Err(failure))),
             Request::Change(number) => self.record_change(number, outcome),
             Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_) => {
                 self.record_password(n, request, outcome)
@@ -162,8 +166,8 @@ impl World {
             Request::Change(number) => model.changes[number].is_on(disk, self.broken),
             Request::AddPassword(number) | Request::Revoke(number) => model.keyring.is_on(disk, number, false),
             Request::RemovePassword(number) => model.keyring.is_on(disk, number, true),
-            // The crashes of the story `endpoints` test the replies to its clients.
-            Request::Client(_) | Request::Drain | Request::Other => true,
+            // The crashes of the stories `endpoints` and `plugin` test the replies to their clients.
+            Request::Client(_) | Request::Plugin(_) | Request::Drain | Request::Other => true,
         }
     }
 

@@ -63,6 +63,7 @@ mod passwords;
 mod paths;
 mod peer;
 mod plans;
+mod plugin;
 mod policies;
 #[cfg(test)]
 mod pools;

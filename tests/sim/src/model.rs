@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use weft_dns::Domain;
 use weft_ipam::{Addr, Allocator, ContainerId, RingId, Subnet};
-use weft_peer::Failure;
+use weft_peer::{Failure, ReplyData};
 use weft_rules::Ports;
 use weft_wire::{Frame, MacAddr};
 
@@ -43,6 +43,8 @@ pub(crate) struct Model {
     pub(crate) changes: Vec<Change>,
     /// The containers of the story `endpoints`, which send no frames.
     pub(crate) engines: Engines,
+    /// The replies to the commands of Docker's plugin, by their numbers.
+    pub(crate) plugin_replies: BTreeMap<u64, Result<ReplyData, Failure>>,
     pub(crate) keyring: Keyring,
     pub(crate) rogue: Option<Rogue>,
     pub(crate) theft: Option<Theft>,

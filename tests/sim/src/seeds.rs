@@ -160,6 +160,8 @@ pub(crate) const FAULTS: &[&str] = &[
     "message lost",
     "old disk put back",
     "partition",
+    "plugin killed",
+    "plugin replaced",
     "power lost",
     "restarted",
     "stopped",
@@ -175,6 +177,7 @@ pub(crate) const FAULTS: &[&str] = &[
 const EVENTS: &[&str] = &[
     "addresses of hosts reused",
     "commands refused for the disk",
+    "containers back at their addresses",
     "containers relabelled",
     "gateways applied",
     "gateways active in a partition",

@@ -3,8 +3,8 @@
 use crate::broken::Broken;
 use crate::world::World;
 use crate::{
-    chaos, decisions, endpoints, ephemeral, floods, homes, kubernetes, operations, pairing, paths, plans, reclaim,
-    reuse, rogue, stolen, year,
+    chaos, decisions, endpoints, ephemeral, floods, homes, kubernetes, operations, pairing, paths, plans, plugin,
+    reclaim, reuse, rogue, stolen, year,
 };
 
 /// A kind of random scenario.
@@ -21,9 +21,9 @@ pub(crate) struct Story {
 pub(crate) const STORIES: &[Story] = &[
     Story::new("meeting", 3, floods::meeting, "two address rings meet"),
     Story::new("flapping", 3, floods::flapping, "connections flap during floods"),
-    Story::new("reclaim", 7, reclaim::reclaim, "peers die, or only seem to"),
-    Story::new("decisions", 7, decisions::decisions, "electors are cut off at bad moments"),
-    Story::new("chaos", 9, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
+    Story::new("reclaim", 6, reclaim::reclaim, "peers die, or only seem to"),
+    Story::new("decisions", 6, decisions::decisions, "electors are cut off at bad moments"),
+    Story::new("chaos", 8, chaos::chaos, "faults of all kinds, in half of the runs with objects"),
     Story::new("objects", 6, operations::objects, "policies, services, gateways and labels change"),
     Story::new("pairing", 3, pairing::pairing, "hosts without a password name each other, among strangers"),
     Story::new("rotation", 5, operations::rotation, "passwords are added and removed"),
@@ -35,6 +35,7 @@ pub(crate) const STORIES: &[Story] = &[
         endpoints::endpoints,
         "clients, engines and routers are killed at every step of an attach",
     ),
+    Story::new("plugin", 4, plugin::plugin, "dockerd, its plugin and the router restart while containers start"),
     Story::new("plans", 4, plans::plans, "an admin applies random files and commands"),
     Story::new("reuse", 3, reuse::reuse, "addresses pass at once to containers with other labels"),
     Story::new("homes", 3, homes::homes, "copies of a database start everywhere, and hosts take it over"),
@@ -42,7 +43,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story::new("saturated", 2, paths::saturated::saturated, "bulk traffic fills the hosts' lines"),
     Story::new("rogue", 6, rogue::rogue, "a member forges, replays and withholds"),
     Story::new("stolen", 6, stolen::stolen, "a scoped host publishes and sends anything"),
-    Story::new("year", 7, year::year, "hosts and network keys come and go"),
+    Story::new("year", 6, year::year, "hosts and network keys come and go"),
     Story::new("kubernetes", 5, kubernetes::kubernetes, "nodes are deleted and recreated during partitions"),
     Story::new("ephemeral", 0, ephemeral::ephemeral, "ephemeral hosts come and go; an odd seed has a thousand"),
 ];
