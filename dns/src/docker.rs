@@ -152,7 +152,8 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
         let View { table, domain, client, .. } = self.view;
         let name = Name::new(label, domain).ok()?;
         // Only a network that projects share needs their names kept apart.
-        let in_project = client.filter(|_| !endpoint.is_of_project).and_then(|client| client.lookup(&name, table));
+        let in_project =
+            if endpoint.is_of_project { None } else { client.and_then(|client| client.lookup(&name, table)) };
         let addresses = in_project.unwrap_or_else(|| declared::lookup(&name, *client, self.endpoints, table));
         let may_be_id = label.len() == SHORT_ID_DIGITS && label.bytes().all(|digit| digit.is_ascii_hexdigit());
         if addresses.is_empty() && may_be_id { self.lookup(&unlisted(label, ID)) } else { Some(addresses) }

@@ -214,14 +214,14 @@ pub(crate) fn connection(
 pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> out::Ipam {
     let status = ipam.status();
     let nickname_of = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
-    let electors = status.electors.iter().filter(|_| !status.is_protected).map(|elector| out::Elector {
+    let electors = status.electors.iter().map(|elector| out::Elector {
         peer: elector.peer,
         nickname: nickname_of(elector.peer),
         reachable: elector.reachable,
         acked_s: elector.acked.map(|age| age.as_secs()),
         refuses: elector.refuses,
     });
-    let reclaims = status.takeovers.iter().filter(|_| !status.is_protected).map(|takeover| out::Reclaim {
+    let reclaims = status.takeovers.iter().map(|takeover| out::Reclaim {
         peer: takeover.peer,
         nickname: nickname_of(takeover.peer),
         silent_s: takeover.silent.as_secs(),
@@ -245,9 +245,9 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
         nickname: nickname_of(conflict.holder),
     });
     out::Ipam {
-        electors: electors.collect(),
+        electors: if status.is_protected { Vec::new() } else { electors.collect() },
         fenced: !status.leased,
-        reclaims: reclaims.collect(),
+        reclaims: if status.is_protected { Vec::new() } else { reclaims.collect() },
         status: status.state.to_string(),
         range: api_cidr(&status.pool),
         default_subnet: api_cidr(&status.default_subnet),

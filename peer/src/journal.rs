@@ -238,7 +238,7 @@ fn describe(kind: Kind, id: &str, old: Option<&str>, new: Option<&str>, mesh: &M
             Decree::Revocation(revocation) => Some(describe_revocation(revocation, new.is_some())),
             Decree::Certificate(certificate) => {
                 // A new network key signs all certificates again.
-                let former = old.filter(|_| new.is_some()).and_then(Decree::decode);
+                let former = if new.is_some() { old.and_then(Decree::decode) } else { None };
                 if matches!(former, Some(Decree::Certificate(former)) if former.role == certificate.role) {
                     return None;
                 }

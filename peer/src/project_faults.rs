@@ -98,7 +98,9 @@ pub fn project_faults<'a>(
         let Some(project) = projects.get(&service.project) else {
             continue;
         };
-        faults.extend(project.local_networks(service));
+        if project.hosts.len() > 1 {
+            faults.extend(project.local_networks(service));
+        }
         if service.is_closed {
             faults.insert(not_at_home(service, copies));
         } else if let Some(fault) = project.wrong_host(service) {
@@ -163,8 +165,7 @@ impl<'a> Project<'a> {
     }
 
     fn local_networks(&self, service: &ComposeService) -> impl Iterator<Item = ProjectFault> {
-        let networks = service.local_networks.iter().filter(|_| self.hosts.len() > 1);
-        networks.map(|network| {
+        service.local_networks.iter().map(|network| {
             let project = self.name.to_owned();
             if service.lacks_hook {
                 ProjectFault::NoHook { project, host: service.host.clone() }

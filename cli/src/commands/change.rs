@@ -37,7 +37,8 @@ enum Subject {
 
 /// Runs a command. With `--json`, the result of one that may change something gets the key `changed`.
 pub(super) async fn run(command: ClientCommand, caller: &mut Caller) -> CommandResult {
-    let Some(subject) = Subject::of(&command).filter(|_| caller.output.is_json()) else {
+    let subject = if caller.output.is_json() { Subject::of(&command) } else { None };
+    let Some(subject) = subject else {
         return command.dispatch(caller).await;
     };
     let before = subject.read(&caller.client).await;

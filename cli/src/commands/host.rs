@@ -159,7 +159,9 @@ async fn list(caller: &mut Caller) -> CommandResult {
 pub(super) async fn with_roster(client: &weft_api::Client, report: &Report) -> anyhow::Result<Vec<Host>> {
     let mut hosts = hosts(&report.router);
     for host in &mut hosts {
-        if let Some(id) = host.id.filter(|_| host.transport.as_deref() == Some(FASTDP)) {
+        if let Some(id) = host.id
+            && host.transport.as_deref() == Some(FASTDP)
+        {
             let in_clear = fastdp_networks(client, id).await;
             let shared = report.networks.iter().filter(|found| found.bridge.is_some() && found.peers.contains(&id));
             let encrypted = shared.map(|found| &found.key).filter(|key| !in_clear.contains(key));

@@ -25,7 +25,7 @@ const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// Returns the Compose project or swarm stack of a container with these labels, in the form of one DNS label.
 pub fn project_of(labels: &BTreeMap<String, String>) -> Option<String> {
-    let of_compose = labels.get(PROJECT_LABEL).filter(|_| Purpose::of(labels) != Purpose::Inherited);
+    let of_compose = if Purpose::of(labels) == Purpose::Inherited { None } else { labels.get(PROJECT_LABEL) };
     as_dns_label(of_compose.or(labels.get(STACK_LABEL))?)
 }
 

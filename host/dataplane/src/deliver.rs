@@ -225,7 +225,9 @@ impl<'a> Delivery<'a> {
             Flooded::DeliverAndPassOn => self.relay_flooded(header, &frame, from, forwarding),
         }
         add(&self.shared.counters.own().frames_flooded, 1);
-        if let Some(neighbour) = forwarding.neighbours.get(&from).filter(|_| frame.changes_membership()) {
+        if frame.changes_membership()
+            && let Some(neighbour) = forwarding.neighbours.get(&from)
+        {
             neighbour.activity.record_membership();
         }
         self.deliver(&frame, None, header.network, header.origin, forwarding)

@@ -100,15 +100,15 @@ impl<'a> Sender<'a> {
                 else {
                     return;
                 };
-                match cut_if_sent_whole(to.egress, vnet, bytes).filter(|_| !to.drops_first) {
-                    Some((cut, size)) => {
+                match cut_if_sent_whole(to.egress, vnet, bytes) {
+                    Some((cut, size)) if !to.drops_first => {
                         let head = header.emit_super_frame(size);
                         if let Some(headroom) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
                             headroom.copy_from_slice(&head);
                             self.batch.push_packet(self.shared, to, padded, cut);
                         }
                     }
-                    None => self.batch.push_frames(self.shared, to, header, segmenter),
+                    Some(_) | None => self.batch.push_frames(self.shared, to, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {

@@ -178,7 +178,10 @@ impl SendQueue {
 
     fn judge_heavy(&mut self, now: Instant) -> Verdict {
         let is_exceeded = self.backlog > self.target && now < self.read_at + INTERVAL;
-        let Some(congestion) = self.congestion.as_mut().filter(|_| is_exceeded) else { return Verdict::Send };
+        if !is_exceeded {
+            return Verdict::Send;
+        }
+        let Some(congestion) = &mut self.congestion else { return Verdict::Send };
         if congestion.began_at.is_some_and(|at| now >= at + PATIENCE)
             && self.backlog > 2 * self.target + MAX_FRAME_BYTES
         {

@@ -150,7 +150,7 @@ impl Worker<'_> {
 
     fn is_woken(&mut self) -> bool {
         let is_woken = self.ready.ready().any(|token| token == WAKER);
-        if let Some(waker) = self.shared.worker_wakers.get(self.number).filter(|_| is_woken) {
+        if is_woken && let Some(waker) = self.shared.worker_wakers.get(self.number) {
             waker.clear();
             // A network that has failed may have a new TAP by now.
             self.failed.clear();

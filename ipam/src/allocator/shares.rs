@@ -34,8 +34,10 @@ impl Allocator {
         let replica = &self.replica;
         let subnet = replica.config.default_subnet;
         let used = replica.allocations.active() as u128;
-        let is_wanted = replica.listing.keeps_reserve && !replica.leaves_to_others(subnet);
-        let Some(ring) = replica.ring.as_ref().filter(|_| is_wanted) else {
+        if !replica.listing.keeps_reserve || replica.leaves_to_others(subnet) {
+            return false;
+        }
+        let Some(ring) = &replica.ring else {
             return false;
         };
         let first = first_share(subnet);

@@ -79,7 +79,7 @@ impl Peer {
         let containers = self.containers.all();
         let present: HashSet<_> = containers.iter().flat_map(|container| container.labels.iter().flatten()).collect();
         awaiting.retain(|(kind, id)| {
-            let service = self.objects.get::<Service>(id).filter(|_| *kind == Kind::Service);
+            let service = if *kind == Kind::Service { self.objects.get::<Service>(id) } else { None };
             service.is_none_or(|service| service.spec().labels.iter().all(|label| present.contains(&label)))
         });
         let edits = awaiting.into_iter().filter_map(|(kind, id)| self.follow(kind, &id, now)).collect();

@@ -126,8 +126,11 @@ impl Plan {
                 "the service {id} will no longer answer at {address}, which its clients may have kept"
             ));
         }
+        if kind != Kind::Gateway {
+            return None;
+        }
         let [old, new] = both.map(|one| one.gateways.iter().map(|gateway| gateway.spec()).find(|spec| spec.name == id));
-        let (old, new) = old.zip(new).filter(|_| kind == Kind::Gateway)?;
+        let (old, new) = old.zip(new)?;
         if self.before.hosts_among(&old.hosts).next().is_some() && self.after.hosts_among(&new.hosts).next().is_none() {
             return Some(format!("the gateway {id} will have no host that is up"));
         }
@@ -289,7 +292,10 @@ impl Plan {
         let mut sentences = BTreeSet::new();
         for ((host, old), (_, new)) in self.before.containers.iter().zip(&self.after.containers) {
             let ranges = old.labels.as_ref().map(PortRange::of_labels).unwrap_or_default();
-            let Some(address) = old.addresses.first().filter(|_| !ranges.is_empty()) else {
+            if ranges.is_empty() {
+                continue;
+            }
+            let Some(address) = old.addresses.first() else {
                 continue;
             };
             let closed_already = before.closed_ports(old, &ranges);

@@ -114,7 +114,8 @@ impl Datapaths {
         let is_pinned = table.is_registered(number, mac);
 
         if let (Some(Location::Peer(peer)), Some(network)) = (location, network)
-            && let Some(&to) = self.kernel.get(&peer).filter(|_| self.networks.is_shared(network, peer))
+            && let Some(&to) = self.kernel.get(&peer)
+            && self.networks.is_shared(network, peer)
         {
             self.placed.insert(key, peer);
             return Some(Placement::Vxlan { to, is_pinned });

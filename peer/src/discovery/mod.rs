@@ -140,7 +140,9 @@ impl Discovery {
         }
         self.reader.take_if(|reader| reader.until <= now);
         let inputs = [refreshes, mesh.changes().forwarding];
-        if let Some(reader) = self.reader.as_mut().filter(|_| self.timers.begin(&inputs)) {
+        if let Some(reader) = &mut self.reader
+            && self.timers.begin(&inputs)
+        {
             self.version += u64::from(reader.update(mesh, now));
             let have_answered = reader.sources.values().all(|source| source.mirror.has_caught_up);
             reader.is_ready |= knows_hosts && (have_answered || reader.since + START_GRACE <= now);

@@ -42,9 +42,9 @@ impl Fleet {
                 mesh.router.attribute_target(target, *name);
             }
         }
-        let restored = mesh.router.targets().into_iter().filter(|_| known.is_empty());
+        let restored = if known.is_empty() { mesh.router.targets() } else { Vec::new() };
         Self {
-            restored_targets: restored.map(|status| status.target).collect(),
+            restored_targets: restored.into_iter().map(|status| status.target).collect(),
             saved: known.clone(),
             known,
             started: now,
@@ -98,7 +98,10 @@ impl Fleet {
     /// Once all hosts are back, takes a restored target that has led to nobody for the former address of one of them.
     fn attribute_restored_targets(&mut self, mesh: &mut Mesh) {
         let is_complete = mesh.knows_who_is_down() && self.known.values().all(|host| host.down_since.is_none());
-        let Some(&anybody) = self.known.keys().next().filter(|_| is_complete) else {
+        if !is_complete {
+            return;
+        }
+        let Some(&anybody) = self.known.keys().next() else {
             return;
         };
         for target in std::mem::take(&mut self.restored_targets) {

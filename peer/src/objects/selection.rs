@@ -50,8 +50,9 @@ impl Selected {
     /// Finds the containers with these labels. An object without labels belongs into the `defaults`.
     pub(crate) fn new(selector: &Labels, defaults: Vec<Cidr>, ranges: &[Cidr], containers: &ContainerList) -> Self {
         let selected = containers.iter().filter(|container| {
-            let labels = container.labels.as_ref().filter(|_| !selector.is_empty());
-            labels.is_some_and(|labels| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
+            let labels = container.labels.as_ref();
+            !selector.is_empty()
+                && labels.is_some_and(|labels| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
         });
         let addresses = selected.flat_map(|container| container.addresses.iter().copied()).collect();
         let mut this = Self { addresses, subnets: defaults.clone(), defaults };

@@ -110,7 +110,9 @@ pub(crate) fn names(
         };
         let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
         let meaning = FixedName { addresses, namesakes: namesakes(&spec.name, &name) };
-        if let Some(project) = service.project().filter(|_| of_projects.contains(service.bare_name())) {
+        if let Some(project) = service.project()
+            && of_projects.contains(service.bare_name())
+        {
             let subnets = spec.addresses.iter().filter_map(|cidr| Subnet::around(cidr.addr(), cidr.prefix())).collect();
             declared.push((name, ProjectService { project: project.to_owned(), subnets, meaning }));
         } else {

@@ -171,8 +171,8 @@ fn fault_between(a: &Host, b: &Host) -> Option<(Code, String)> {
         // The connection that got furthest is the most informative.
         faults.min_by_key(|(connection, _)| connection.state)?
     };
-    let cause = full_line([a, b]).filter(|_| OF_FULL_LINES.contains(&diagnosis.code)).unwrap_or_default();
-    Some((diagnosis.code, cause + &with_remedy(&connection.info, &diagnosis, b.port)))
+    let cause = if OF_FULL_LINES.contains(&diagnosis.code) { full_line([a, b]) } else { None };
+    Some((diagnosis.code, cause.unwrap_or_default() + &with_remedy(&connection.info, &diagnosis, b.port)))
 }
 
 fn small_path_mtu(a: &Host, b: &Host) -> Option<String> {

@@ -59,7 +59,7 @@ impl Container {
         let mut endpoints = BTreeMap::new();
         for (network, end) in fields(&found["NetworkSettings"]["Networks"]) {
             let aliases = end["Aliases"].as_array().into_iter().flatten().map(|alias| text(alias).to_owned());
-            let addr = text(&end["IPAddress"]).parse().ok().filter(|_| process.is_some());
+            let addr = if process.is_some() { text(&end["IPAddress"]).parse().ok() } else { None };
             // A connection that has failed leaves an entry without an address.
             if addr.is_some() || process.is_none() {
                 endpoints.insert(

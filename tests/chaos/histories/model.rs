@@ -181,8 +181,11 @@ impl Model<'_> {
 
     /// The name of a network's service leads to its backends.
     fn services(&self, client: &Container) -> Vec<Complaint> {
+        if self.facts.is_reference {
+            return Vec::new();
+        }
         let mut complaints = Vec::new();
-        for network in client.endpoints.keys().filter(|_| !self.facts.is_reference) {
+        for network in client.endpoints.keys() {
             let backends = self.backends(network);
             if backends.is_empty() {
                 continue;

@@ -297,7 +297,9 @@ fn keys_in(value: &Value) -> BTreeSet<String> {
     let mut paths: BTreeSet<_> = value.as_array().into_iter().flatten().flat_map(keys_in).collect();
     for (key, inner) in value.as_object().into_iter().flatten().filter(|(key, _)| !key.contains(['.', ':'])) {
         paths.insert(key.clone());
-        paths.extend(keys_in(inner).iter().filter(|_| key != "drops").map(|path| format!("{key}.{path}")));
+        if key != "drops" {
+            paths.extend(keys_in(inner).iter().map(|path| format!("{key}.{path}")));
+        }
     }
     paths
 }

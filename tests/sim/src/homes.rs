@@ -195,7 +195,8 @@ impl Story {
     /// Puts an old image of the host's disk back, or the state file alone, unless nobody else has heard of the take.
     fn restore(&mut self, n: usize) {
         let is_known_elsewhere = self.informed.iter().any(|other| *other != n && self.revoked != Some(*other));
-        let Some(backup) = self.backups.get(&n).filter(|_| is_known_elsewhere && n != ADMIN).cloned() else {
+        let backup = if is_known_elsewhere && n != ADMIN { self.backups.get(&n).cloned() } else { None };
+        let Some(backup) = backup else {
             return;
         };
         self.world.count_fault("old disk put back");

@@ -82,7 +82,9 @@ impl Wires {
     pub(crate) fn loaded_flaw(&self, wire: Wire, now: Instant) -> Flaw {
         let mut flaw = self.flaw(wire);
         for end in [(wire.from, Direction::Up), (wire.to, Direction::Down)] {
-            if let Some(line) = self.lines.get(&end).filter(|_| wire.nic == Nic::Uplink) {
+            if wire.nic == Nic::Uplink
+                && let Some(line) = self.lines.get(&end)
+            {
                 flaw.delay += line.delay(now);
                 flaw.udp_loss += line.loss(now);
                 flaw.tcp_loss += line.loss(now);

@@ -100,7 +100,9 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Comma
     let is_certified = adoption::inherit(&mut settings);
     let settings = &settings;
     config::check(settings)?;
-    if let Some(termination) = termination.as_ref().filter(|_| settings.standing_by) {
+    if settings.standing_by
+        && let Some(termination) = &termination
+    {
         print_note("another router has taken over; this one stands by until it is stopped, or that one ends");
         standby::until_needed(&settings.state_dir);
         return if termination.allows_re_execution()? { Err(start_over(password)) } else { Ok(()) };

@@ -162,8 +162,7 @@ async fn dependents(
 
 /// Returns the drivers that the networks of a Docker may need which does not answer.
 fn possible_drivers() -> BTreeSet<String> {
-    let drivers = [DRIVER, BRIDGE_IPAM].map(str::to_owned);
-    drivers.into_iter().filter(|_| Path::new(DOCKER_NETWORKS).exists()).collect()
+    if Path::new(DOCKER_NETWORKS).exists() { [DRIVER, BRIDGE_IPAM].map(str::to_owned).into() } else { BTreeSet::new() }
 }
 
 /// Keeps Docker from waiting for the drivers of the networks that stay.

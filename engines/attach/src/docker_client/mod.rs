@@ -601,7 +601,10 @@ impl Docker {
         // Docker lists the newest first, and a container is usually younger than those that it needs.
         for summary in self.list("status", "exited").await?.into_iter().rev() {
             // A container that Docker failed to start never has exit code 0.
-            let Some(id) = summary.id.filter(|_| !summary.status.contains("(0)")) else {
+            if summary.status.contains("(0)") {
+                continue;
+            }
+            let Some(id) = summary.id else {
                 continue;
             };
             let Some(details) = self.details(&id).find().await?.filter(should_restart) else {
@@ -782,11 +785,10 @@ fn listed_container(summary: ContainerSummary) -> Option<Result<ListedContainer,
         replica,
         description,
         uses_discovery: summary.mounts.iter().any(|mount| mount.source.ends_with(weft_api::discovery::SOCKET)),
-        declared_service: summary
-            .labels
-            .get(NAME_LABEL)
-            .filter(|_| !Purpose::of(&summary.labels).is_task())
-            .map(|name| in_project(name, &summary.labels)),
+        declared_service: match summary.labels.get(NAME_LABEL) {
+            Some(name) if !Purpose::of(&summary.labels).is_task() => Some(in_project(name, &summary.labels)),
+            Some(_) | None => None,
+        },
         endpoints,
         has_resolver,
         ports: summary.ports.iter().filter_map(published_port).collect(),

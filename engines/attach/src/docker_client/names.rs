@@ -63,7 +63,7 @@ impl NameSources<'_> {
         let hostname = if is_generated_name(&self.hostname, self.id) { None } else { Some(self.hostname) };
         let mut aliases = self.aliases;
         aliases.retain(|(_, alias)| !is_generated_name(alias, self.id));
-        let service = compose_service(&self.labels).filter(|_| aliases.is_empty()).cloned();
+        let service = if aliases.is_empty() { compose_service(&self.labels).cloned() } else { None };
         aliases.extend(aliases_at(String::new(), swarm_services(&self.labels)));
         DockerNames {
             name: self.name.trim_start_matches('/').to_owned(),
@@ -96,7 +96,7 @@ pub fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim> {
 
 /// Returns the Compose service of which a container with these labels is a replica.
 fn compose_service(labels: &BTreeMap<String, String>) -> Option<&String> {
-    labels.get(SERVICE_LABEL).filter(|_| Purpose::of(labels) == Purpose::Replica)
+    if Purpose::of(labels) == Purpose::Replica { labels.get(SERVICE_LABEL) } else { None }
 }
 
 /// Returns the names of the swarm service of a container with these labels. The last is the name in its stack's file.

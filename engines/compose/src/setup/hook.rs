@@ -63,7 +63,10 @@ impl Hook {
 
     /// Returns a note for each override file that Compose does not load.
     pub(super) fn hidden_overrides(&self) -> Vec<String> {
-        let hidden = existing_overrides().skip(1).filter(|_| self.file != VARIABLES);
+        if self.file == VARIABLES {
+            return Vec::new();
+        }
+        let hidden = existing_overrides().skip(1);
         hidden.map(|file| format!("Compose ignores {file}: move its lines to the start of {}", self.file)).collect()
     }
 

@@ -224,7 +224,9 @@ impl Setup {
         let project = reread.as_ref().unwrap_or(project);
 
         let recorded = self.folder.recorded_names();
-        if let Some(other) = recorded.first().filter(|_| !recorded.contains(&project.name)) {
+        if let Some(other) = recorded.first()
+            && !recorded.contains(&project.name)
+        {
             caller.output.note(&format!(
                 "these files were set up for the project {other}, and {} is a separate one: to be a part of {other}, give the folder that name, or put `name: {other}` into the Compose file",
                 project.name

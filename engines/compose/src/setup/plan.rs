@@ -55,7 +55,9 @@ impl<'a> Plan<'a> {
             absent["scale"] = json!(count);
             absent["deploy"]["replicas"] = json!(count);
             absent["pull_policy"] = "never".into();
-            if let Some(hosts) = self.placement.hosts_of(name).filter(|_| self.storage.sees_data(name)) {
+            if let Some(hosts) = self.placement.hosts_of(name)
+                && self.storage.sees_data(name)
+            {
                 let mut mounts = absent["volumes"].as_array().cloned().unwrap_or_default();
                 mounts.push(missing_mount(name, hosts));
                 absent["volumes"] = mounts.into();

@@ -177,7 +177,7 @@ impl Volume {
     /// Returns the folder of the host of which the volume is a bind mount, if it is one.
     pub(super) fn bound_path(&self) -> Option<&str> {
         let is_bind = self.driver_opts.get("o")?.split(',').any(|option| ["bind", "rbind"].contains(&option.trim()));
-        self.driver_opts.get("device").filter(|_| is_bind).map(String::as_str)
+        if is_bind { self.driver_opts.get("device").map(String::as_str) } else { None }
     }
 }
 

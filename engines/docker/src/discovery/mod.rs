@@ -135,7 +135,7 @@ fn namespace_of(client: &UnixStream) -> Option<u64> {
     let pid = client.peer_cred().ok()?.pid()?;
     let [theirs, ours] =
         [&pid.to_string(), "self"].map(|pid| Some(fs::metadata(format!("/proc/{pid}/ns/net")).ok()?.ino()));
-    theirs.filter(|_| theirs != ours)
+    if theirs == ours { None } else { theirs }
 }
 
 impl Session {

@@ -88,7 +88,8 @@ impl Reconcile for FastDatapath {
         }
         let wanted = self.wanted(spec, &switches);
         let is_first = self.published.borrow().version() == 0;
-        if is_first && let Err(error) = self.adopt(wanted.get(&NetworkKey::Default).filter(|_| spec.is_enabled)).await {
+        let default = if spec.is_enabled { wanted.get(&NetworkKey::Default) } else { None };
+        if is_first && let Err(error) = self.adopt(default).await {
             info!("the VXLANs of an earlier run are removed: {error}");
             self.close().await;
         }

@@ -389,7 +389,7 @@ impl DeclaredServices {
         allocator: &mut impl Allocator,
     ) -> Result<Option<Vec<Cidr>>, String> {
         let name = &declaration.listed_name;
-        let record = self.records.get(name).filter(|_| !self.has_changed_hands(declaration));
+        let record = if self.has_changed_hands(declaration) { None } else { self.records.get(name) };
         let mut addresses = Vec::new();
         for subnet in subnets(&declaration.declarers.local, allocator)? {
             let kept = record.iter().flat_map(|record| &record.addresses).find(|cidr| cidr.subnet() == subnet);

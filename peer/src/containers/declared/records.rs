@@ -208,7 +208,7 @@ fn merge(own: &mut ServiceRecord, theirs: &ServiceRecord, is_running: bool) {
         own.time = own.time.max(theirs.time);
     } else if is_newer {
         // A host of release 0.5.0 passes a record on without its project.
-        let project = own.project.take().filter(|_| own.addresses == theirs.addresses);
+        let project = if own.addresses == theirs.addresses { own.project.take() } else { None };
         own.clone_from(theirs);
         own.project = own.project.take().or(project);
     }

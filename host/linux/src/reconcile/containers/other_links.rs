@@ -118,9 +118,10 @@ async fn read(tour: &NamespaceVisitor, inside: &Netlink) -> Result<Vec<OtherLink
             continue;
         }
         let master = link_at(&tour.host, end.as_ref().and_then(master_of)).await?;
-        let port = end.filter(|_| master.is_some_and(|master| is_kind(&master, &InfoKind::Bridge)));
+        let is_bridged = master.is_some_and(|master| is_kind(&master, &InfoKind::Bridge));
+        let port = if is_bridged { end } else { None };
         let name = name_of(port.as_ref().unwrap_or(link)).to_owned();
-        found.push(OtherLink { name, is_bridged: port.is_some(), addresses });
+        found.push(OtherLink { name, is_bridged, addresses });
         if found.len() == MAX_OTHER_LINKS {
             break;
         }

@@ -201,7 +201,10 @@ impl ServiceClient {
 
     /// Deletes the tracked flows that contradict the table that was written last.
     pub(super) fn sweep(&mut self) {
-        let Some(services) = self.written.clone().filter(|_| !self.is_swept()) else {
+        if self.is_swept() {
+            return;
+        }
+        let Some(services) = self.written.clone() else {
             return;
         };
         let swept = match std::mem::replace(&mut self.unswept, Suspects::NONE) {
