@@ -11,6 +11,9 @@
 //!  '?' (1) | 21: generated passwords (1) | 0 (8) | their keys, as JSON
 //! ```
 
+use serde::Serialize;
+use tracing::error;
+
 /// The first byte of every host message. Allocator messages begin with their version, which is much lower.
 pub(crate) const HOST_MESSAGE: u8 = b'?';
 
@@ -25,6 +28,14 @@ pub(crate) const WATCH: u8 = 19;
 pub(crate) const PAGE: u8 = 20;
 pub(crate) const PASSWORDS: u8 = 21;
 
+/// Builds a message whose body is JSON. A failure is logged here, since most messages have no caller to tell.
+pub(crate) fn encode(kind: u8, number: u64, body: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let mut message = header(kind, number);
+    serde_json::to_writer(&mut message, body).inspect_err(|error| error!(%error, kind, "cannot encode a message"))?;
+    Ok(message)
+}
+
+/// Builds a message without a body.
 pub(crate) fn header(kind: u8, number: u64) -> Vec<u8> {
     [&[HOST_MESSAGE, kind], number.to_be_bytes().as_slice()].concat()
 }
@@ -44,7 +55,7 @@ mod tests {
 
     #[test]
     fn parse_accepts_host_messages_and_rejects_allocator_and_truncated_ones() {
-        let message = [header(ANSWER, 7), b"{}".to_vec()].concat();
+        let message = encode(ANSWER, 7, &serde_json::json!({})).unwrap();
         assert_eq!(parse(&message), Some((ANSWER, 7, b"{}".as_slice())));
         assert_eq!(parse(&[3, 4, 10, 0, 0, 0, 8, 1, 0, 0]), None);
         assert_eq!(parse(&message[..9]), None);

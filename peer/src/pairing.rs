@@ -26,7 +26,7 @@ use weft_wire::hex::hex;
 
 use crate::Now;
 use crate::counted::Counted;
-use crate::host_message::{PASSWORDS, header};
+use crate::host_message::{self, PASSWORDS};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::state::{KnownHosts, PairingState, State, key_from_hex};
@@ -115,10 +115,9 @@ impl Pairing {
 
     /// Sends this host's passwords to these neighbours.
     pub(crate) fn send(&self, to: &[PeerName], mesh: &mut Mesh, now: Instant) {
-        let Ok(text) = serde_json::to_vec(&*self.passwords) else {
+        let Ok(body) = host_message::encode(PASSWORDS, 0, &*self.passwords) else {
             return;
         };
-        let body = [header(PASSWORDS, 0), text].concat();
         for &peer in to {
             if let Err(error) = mesh.router.send_to_neighbour(peer, body.clone(), now) {
                 debug!(%peer, %error, "the passwords were not sent");

@@ -18,7 +18,7 @@ use weft_gossip::PeerInfo;
 use weft_router::SendError;
 use weft_wire::PeerName;
 
-use crate::host_message::{ANSWER, QUESTION, header};
+use crate::host_message::{self, ANSWER, QUESTION};
 use crate::mesh::Mesh;
 use crate::{Effect, Now, ReplyData, SurveyDetails, SurveyRequester, Ticket};
 
@@ -94,18 +94,20 @@ impl Surveys {
     ) {
         let nicknames = mesh.nicknames();
         let reachable = mesh.reachable();
-        let topic = topic.and_then(|topic| serde_json::to_vec(&topic).ok());
-        let question = [header(QUESTION, ticket.0), topic.unwrap_or_default()].concat();
+        let question = match topic {
+            Some(topic) => host_message::encode(QUESTION, ticket.0, &topic),
+            None => Ok(host_message::header(QUESTION, ticket.0)),
+        };
 
         let mut survey = Survey::default();
         survey.hosts.push(own);
         let mut awaited = BTreeMap::new();
         for name in hosts {
             let nickname = nicknames.get(&name).cloned().unwrap_or_default();
-            let sent = if reachable.contains(&name) {
-                send_question(name, &question, mesh, now)
-            } else {
-                Err(Silence::Unreachable)
+            let sent = match &question {
+                Ok(question) if reachable.contains(&name) => send_question(name, question, mesh, now),
+                Ok(_) => Err(Silence::Unreachable),
+                Err(_) => Err(Silence::NoAnswer),
             };
             match sent {
                 Ok(()) => {
@@ -179,8 +181,7 @@ fn send_question(host: PeerName, question: &[u8], mesh: &mut Mesh, now: Now) -> 
 
 /// Sends a peer this host's description and the `details` that it has asked for.
 pub(crate) fn answer(requester: SurveyRequester, host: Host, details: SurveyDetails, mesh: &mut Mesh, now: Now) {
-    let mut answer = header(ANSWER, requester.number);
-    if serde_json::to_writer(&mut answer, &SurveyAnswer { host, details }).is_ok()
+    if let Ok(answer) = host_message::encode(ANSWER, requester.number, &SurveyAnswer { host, details })
         && let Err(error) = mesh.router.send(requester.peer, answer, now.instant)
     {
         debug!(peer = %requester.peer, %error, "cannot answer a peer's survey question");
@@ -189,10 +190,9 @@ pub(crate) fn answer(requester: SurveyRequester, host: Host, details: SurveyDeta
 
 /// Sends a notice to the `hosts`. Nothing repeats a notice that is lost.
 pub(crate) fn notify(hosts: BTreeSet<PeerName>, kind: u8, body: &impl Serialize, mesh: &mut Mesh, now: Now) {
-    let mut notice = header(kind, 0);
-    if serde_json::to_writer(&mut notice, body).is_err() {
+    let Ok(notice) = host_message::encode(kind, 0, body) else {
         return;
-    }
+    };
     for host in hosts {
         let _ = mesh.router.send(host, notice.clone(), now.instant);
     }

@@ -53,8 +53,11 @@ impl Identity {
 /// Derives a peer name from a public key.
 pub fn name_of_key(public: &[u8; 32]) -> PeerName {
     let hash = digest(&SHA256, public);
-    let first = hash.as_ref().first_chunk().copied();
-    PeerName::from_hash(first.unwrap_or_default())
+    let mut first = [0; 6];
+    for (byte, of_hash) in first.iter_mut().zip(hash.as_ref()) {
+        *byte = *of_hash;
+    }
+    PeerName::from_hash(first)
 }
 
 impl fmt::Debug for Identity {

@@ -143,7 +143,7 @@ async fn list(caller: &mut Caller) -> CommandResult {
             host: Some(report.router.host_name(entry.origin)),
         })
         .collect();
-    let outside = outside_names(caller).await;
+    let outside = outside_names(caller).await?;
     for OutsideName { name, addresses } in &outside {
         records.retain(|record| record.name != *name);
         records.extend(addresses.iter().map(|address| Record { name: name.clone(), address: *address, host: None }));
@@ -184,7 +184,7 @@ pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> CommandRes
     if names::remove(&caller.client, &args).await? > 0 {
         return Ok(());
     }
-    match outside_names(caller).await.into_iter().find(|outside| args.name.as_ref() == Some(&outside.name)) {
+    match outside_names(caller).await?.into_iter().find(|outside| args.name.as_ref() == Some(&outside.name)) {
         Some(OutsideName { name, addresses }) => {
             ensure!(
                 addresses.iter().all(|addr| args.addresses.contains(addr)),
@@ -198,10 +198,11 @@ pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> CommandRes
 }
 
 /// Returns the names that belong to the network.
-async fn outside_names(caller: &Caller) -> Vec<OutsideName> {
-    let documents = caller.client.manifests().await.unwrap_or_default();
+async fn outside_names(caller: &Caller) -> anyhow::Result<Vec<OutsideName>> {
+    let documents = caller.client.manifests().await?;
+    // A later router may have kinds of documents that this program cannot read.
     let manifests = documents.iter().flat_map(|document| Manifest::admit([document]).unwrap_or_default());
-    manifests.filter_map(|manifest| if let Manifest::Name(name) = manifest { Some(name) } else { None }).collect()
+    Ok(manifests.filter_map(|manifest| if let Manifest::Name(name) = manifest { Some(name) } else { None }).collect())
 }
 
 pub(super) async fn docker_args(caller: &mut Caller) -> CommandResult {

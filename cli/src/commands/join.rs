@@ -71,9 +71,11 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
         bail!("a host that joins by invitation is named after its key: leave --name out, and use --nickname");
     }
     let is_service = !settings.foreground && service::is_available(&global.socket, &settings.state_dir);
-    let directory = env::current_dir().unwrap_or_default();
-    let configuration =
-        if is_service { Some(Configuration::with(&service::given_values(&settings), &directory)?) } else { None };
+    let configuration = if is_service {
+        Some(Configuration::with(&service::given_values(&settings), &env::current_dir()?)?)
+    } else {
+        None
+    };
 
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);

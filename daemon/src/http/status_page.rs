@@ -300,8 +300,11 @@ async fn cached(State(cached): State<ResponseCache>, request: Request, next: Nex
     }
     let created = Instant::now();
     let (parts, body) = next.run(request).await.into_parts();
-    // The body is in memory already.
-    let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+    // The body is in memory already, so it needs no limit.
+    let body = match to_bytes(body, usize::MAX).await {
+        Ok(body) => body,
+        Err(error) => return (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    };
     if parts.status == StatusCode::OK {
         let response = CachedResponse { created, headers: parts.headers.clone(), body: body.clone() };
         responses.push((page, response));

@@ -247,7 +247,7 @@ async fn label_plugin_container(
     };
     let updated = health_override::set_health(client, &target.to_string(), Some(health)).await?;
 
-    let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
+    let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
     let addresses =
         views.iter().flat_map(addresses_of).filter(|cidr| updated.addresses.contains(&cidr.addr())).collect();
     Ok(Attached { addresses, names: Vec::new(), notes: Vec::new(), has_changed_interface: false })

@@ -80,9 +80,8 @@ fn encode_base32(bits: u128) -> String {
     (0..GENERATED_PASSWORD_LENGTH)
         .rev()
         .filter_map(|position| {
-            let five_bits = (bits >> (5 * position)) & 31;
-            let index = usize::try_from(five_bits).unwrap_or_default();
-            ALPHABET.get(index).copied().map(char::from)
+            let [.., lowest] = (bits >> (5 * position)).to_be_bytes();
+            ALPHABET.get(usize::from(lowest & 31)).copied().map(char::from)
         })
         .collect()
 }

@@ -25,7 +25,7 @@ use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 
 use crate::counted::Counted;
-use crate::host_message::{REUSE_CONFIRMED, header};
+use crate::host_message::{self, REUSE_CONFIRMED};
 use crate::kernel::Kernel;
 use crate::mesh::Mesh;
 
@@ -264,10 +264,9 @@ impl Confirmations {
             }
             let is_in_force = request.version.is_some_and(|version| kernel.has_applied(Part::Policies, version))
                 && kernel.error(Part::Policies, &Subject::Host).is_none();
-            if is_in_force {
-                let message = [header(REUSE_CONFIRMED, request.number), serde_json::to_vec(addr).unwrap_or_default()];
+            if is_in_force && let Ok(message) = host_message::encode(REUSE_CONFIRMED, request.number, addr) {
                 // The host repeats its request if this is lost.
-                let _ = mesh.router.send(*host, message.concat(), now);
+                let _ = mesh.router.send(*host, message, now);
             }
             !is_in_force
         });

@@ -24,7 +24,7 @@ use weft_wire::PeerName;
 
 use self::feed::{Cursor, Feed, Mirror, Page};
 use crate::counted::Step;
-use crate::host_message::{PAGE, WATCH, header};
+use crate::host_message::{self, PAGE, WATCH};
 use crate::io::Outcome;
 use crate::outbox::{Enforce, Save};
 use crate::survey::notify;
@@ -157,8 +157,7 @@ impl Discovery {
             let page = self.feed.page(*cursor, |container| {
                 if is_closed(container, &self.closed) { None } else { shown_to(*host, container, mesh) }
             });
-            let mut message = header(PAGE, 0);
-            if serde_json::to_writer(&mut message, &page).is_ok() {
+            if let Ok(message) = host_message::encode(PAGE, 0, &page) {
                 // One page answers one question, which paces them. A host that is unreachable asks again on its return.
                 let _ = mesh.router.send_urgent(*host, message, now);
             }
@@ -187,9 +186,8 @@ impl Reader {
         for host in &hosts {
             let source = self.sources.entry(*host).or_default();
             if source.lost_at.take().is_some() || source.asked_at.is_none_or(|at| at + REPEAT_INTERVAL <= now) {
-                let mut message = header(WATCH, 0);
-                let is_sent = serde_json::to_writer(&mut message, &source.mirror.cursor).is_ok()
-                    && mesh.router.send(*host, message, now).is_ok();
+                let message = host_message::encode(WATCH, 0, &source.mirror.cursor);
+                let is_sent = message.is_ok_and(|message| mesh.router.send(*host, message, now).is_ok());
                 source.asked_at = is_sent.then_some(now);
             }
         }

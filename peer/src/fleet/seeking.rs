@@ -21,7 +21,7 @@ pub(super) fn choose<'a>(
     elapsed: Duration,
 ) -> BTreeMap<PeerName, Vec<SocketAddr>> {
     let away: Vec<_> = away.filter(|(_, host)| !host.addresses.is_empty()).collect();
-    let turns = usize::try_from(elapsed.as_secs() / TURN.as_secs()).unwrap_or_default();
+    let turns = (elapsed.as_secs() / TURN.as_secs()) as usize;
     let first = away.partition_point(|(name, _)| **name < us) + turns * MAX_SOUGHT;
     let chosen = away.iter().cycle().skip(first % away.len().max(1)).take(MAX_SOUGHT);
     chosen.map(|(name, host)| (**name, host.addresses.clone())).collect()

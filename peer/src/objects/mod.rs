@@ -64,7 +64,7 @@ pub trait Object: Any + Send + Sync + Sized {
     fn id(&self) -> String;
 
     /// Returns the object's manifest, the text that [`Object::decode`] reads.
-    fn encode(&self) -> String;
+    fn encode(&self) -> serde_json::Result<String>;
 
     /// Parses a manifest. Returns `None` if it is invalid or from a later release.
     fn decode(manifest: &str) -> Option<Self>;
@@ -252,8 +252,9 @@ impl Objects {
         let mut set = self.with_staged(T::KIND);
         for object in objects {
             let id = object.id();
+            let manifest = object.encode().map_err(Failure::bad)?;
             let revised = set
-                .revise(&id, Some(object.encode()), unix_seconds)
+                .revise(&id, Some(manifest), unix_seconds)
                 .map_err(|error| Failure::bad(format!("{} {id}: {error}", T::KIND)))?;
             // Another command may have staged the same object. Its write may yet fail, so this edit repeats the revision.
             let revision = revised.or_else(|| {

@@ -14,9 +14,8 @@ impl Object for OutsideName {
         self.name.clone()
     }
 
-    fn encode(&self) -> String {
-        // Every field can be represented in JSON.
-        serde_json::to_string(self).unwrap_or_default()
+    fn encode(&self) -> serde_json::Result<String> {
+        serde_json::to_string(self)
     }
 
     fn decode(manifest: &str) -> Option<Self> {

@@ -13,8 +13,8 @@ impl Object for Policy {
         self.id.to_string()
     }
 
-    fn encode(&self) -> String {
-        self.to_json().to_string()
+    fn encode(&self) -> serde_json::Result<String> {
+        serde_json::to_string(&self.to_json())
     }
 
     fn decode(manifest: &str) -> Option<Self> {

@@ -21,9 +21,8 @@ impl Object for Service {
         self.spec().name.clone()
     }
 
-    fn encode(&self) -> String {
-        // Every field can be represented in JSON.
-        serde_json::to_string(self.spec()).unwrap_or_default()
+    fn encode(&self) -> serde_json::Result<String> {
+        serde_json::to_string(self.spec())
     }
 
     fn decode(manifest: &str) -> Option<Self> {

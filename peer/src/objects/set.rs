@@ -320,8 +320,8 @@ mod tests {
             self.0.clone()
         }
 
-        fn encode(&self) -> String {
-            format!("{}={}", self.0, self.1)
+        fn encode(&self) -> serde_json::Result<String> {
+            Ok(format!("{}={}", self.0, self.1))
         }
 
         fn decode(manifest: &str) -> Option<Self> {

@@ -109,7 +109,7 @@ fn a_local_change_survives_its_removal_by_a_distrusted_peer() {
     let now = Now::for_test();
     stage(&mut objects, &["a", "b"], now);
     write(&mut objects, &Ok(()));
-    for (id, manifest) in [("default/b", None), ("default/c", Some(policy("c").encode().into()))] {
+    for (id, manifest) in [("default/b", None), ("default/c", Some(policy("c").encode().unwrap().into()))] {
         let revision = Revision { since: now.unix_seconds() + 9, manifest, after: Vec::new(), signature: None };
         objects.handle_published(PEER, Kind::Policy, id.to_owned(), revision, now);
     }
@@ -137,7 +137,7 @@ fn with_unknown_field(manifest: &str) -> String {
 fn rewritten<T: Object>(id: &str, manifest: &str) -> String {
     let object = T::decode(manifest).unwrap();
     assert_eq!(object.id(), id);
-    object.encode()
+    object.encode().unwrap()
 }
 
 #[test]

@@ -70,7 +70,7 @@ impl PoolState {
             PoolForm::Packed(text) => text,
             PoolForm::Readable(pool) => return Ok(pool.saved()?),
         };
-        let bytes = unhex(text).unwrap_or_default();
+        let bytes = unhex(text).ok_or(Malformed::Invalid { what: "its hexadecimal text" })?;
         match SavedPool::unknown_format(&bytes) {
             Some(found) => Err(RingError::Format { found }),
             None => Ok(SavedPool::parse(&bytes)?),

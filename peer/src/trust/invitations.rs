@@ -232,7 +232,7 @@ impl Trust {
         let us = mesh.nickname(mesh.name());
         let admin = self.admin(state).ok_or_else(|| format!("{us} cannot redeem the invitation: {}", no_admin().error));
         if let Some(shown) = shown {
-            return Ok((self.answer_inquiry(shown, &admin?, state, mesh, config), Vec::new()));
+            return Ok((self.answer_inquiry(shown, &admin?, state, mesh, config)?, Vec::new()));
         }
 
         self.check_invitation(&invitation, &subject, mesh, now)?;
@@ -255,7 +255,7 @@ impl Trust {
         ];
         let certificate = admin.certify(subject, if is_ephemeral { Role::Ephemeral } else { Role::Member });
         info!(host = %subject.name, invitation = %invitation.id, "a host has redeemed an invitation");
-        Ok((welcome(certificate, state, mesh, &config.mesh).sign(&admin), edits))
+        Ok((welcome(certificate, state, mesh, &config.mesh).sign(&admin)?, edits))
     }
 
     /// Returns the reply to a host that asks whether its certificate is valid. If it is, the reply includes the current
@@ -267,11 +267,11 @@ impl Trust {
         state: &TrustState,
         mesh: &Mesh,
         config: &Config,
-    ) -> Vec<u8> {
+    ) -> Result<Vec<u8>, String> {
         match self.authority().map(|authority| authority.check(&shown, config.verify)) {
-            Ok(Ok(())) => [vec![ADMITTED], welcome(shown, state, mesh, &config.mesh).sign(admin)].concat(),
-            Ok(Err(TrustError::Revoked)) => vec![REVOKED],
-            Ok(Err(_)) | Err(_) => vec![UNKNOWN],
+            Ok(Ok(())) => Ok([vec![ADMITTED], welcome(shown, state, mesh, &config.mesh).sign(admin)?].concat()),
+            Ok(Err(TrustError::Revoked)) => Ok(vec![REVOKED]),
+            Ok(Err(_)) | Err(_) => Ok(vec![UNKNOWN]),
         }
     }
 

@@ -135,13 +135,12 @@ impl Joining {
 }
 
 impl Welcome {
-    pub(super) fn sign(&self, admin: &Admin) -> Vec<u8> {
-        // Every field can be represented in JSON.
-        let text = serde_json::to_vec(self).unwrap_or_default();
+    pub(super) fn sign(&self, admin: &Admin) -> Result<Vec<u8>, String> {
+        let text = serde_json::to_vec(self).map_err(|error| format!("the answer cannot be encoded: {error}"))?;
         let mut writer = Writer::new();
         admin.sign(&welcome_digest(&text)).write(&mut writer);
         writer.raw(&text);
-        writer.into_bytes()
+        Ok(writer.into_bytes())
     }
 }
 

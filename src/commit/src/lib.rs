@@ -11,18 +11,19 @@ use proc_macro::TokenStream;
 
 /// Expands to the abbreviated commit as an `Option<&str>`, which is `None` without git or outside a clone.
 #[proc_macro]
+#[expect(clippy::expect_used, reason = "a macro reports an error of the build by a panic")]
 pub fn commit(_: TokenStream) -> TokenStream {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default();
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo builds the caller");
     let root = Path::new(&root);
     // Sources that were unpacked within another repository must not name that one's commit.
     if !root.join(".git").exists() {
-        return "None".parse().unwrap_or_default();
+        return "None".parse().expect("an expression");
     }
     let commit = git(root, &["rev-parse", "--short=8", "HEAD"]);
     // Cargo compiles the caller again when an included file changes or disappears.
     let includes: String =
         head_files(root).iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
-    format!("{{ {includes} {commit:?} }}").parse().unwrap_or_default()
+    format!("{{ {includes} {commit:?} }}").parse().expect("an expression")
 }
 
 /// Returns git's files of which at least one changes when `HEAD` moves to another commit.

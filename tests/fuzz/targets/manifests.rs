@@ -51,8 +51,9 @@ pub(super) fn run(data: &[u8]) {
 
 fn parse<T: Object>(text: &str) -> Option<T> {
     let object = T::decode(text)?;
-    let again = T::decode(&object.encode()).expect("a manifest of our own");
-    assert_eq!(again.encode(), object.encode());
+    let manifest = object.encode().expect("what was read can be written");
+    let again = T::decode(&manifest).expect("a manifest of our own");
+    assert_eq!(again.encode().ok(), Some(manifest));
     Some(object)
 }
 

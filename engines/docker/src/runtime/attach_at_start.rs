@@ -46,8 +46,8 @@ pub(super) struct State {
 pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::Result<()> {
     let bundle = Bundle::open(&state.bundle)?;
     let record = Record::of(Some(&bundle), &state.id);
-    let ns = NetNs::of_pid(state.pid.unwrap_or_default())
-        .map_err(|error| anyhow!("cannot open the container's network namespace: {error}"))?;
+    let pid = state.pid.ok_or_else(|| anyhow!("the container has exited"))?;
+    let ns = NetNs::of_pid(pid).map_err(|error| anyhow!("cannot open the container's network namespace: {error}"))?;
     let addresses = addresses(bundle.weft_cidr())?;
     let wanted = network(bundle.weft_network())?;
     let network = client.network().await?;

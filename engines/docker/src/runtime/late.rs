@@ -146,7 +146,7 @@ fn dir_entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
 }
 
 fn namespace(pid: Option<u32>) -> io::Result<u64> {
-    let path = format!("/proc/{}/ns/net", pid.unwrap_or_default());
+    let path = format!("/proc/{}/ns/net", pid.ok_or(io::ErrorKind::NotFound)?);
     Ok(fs::metadata(path)?.ino())
 }
 

@@ -40,7 +40,10 @@ impl File {
                 )
             })?),
         };
-        let before = files::read(&path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default();
+        let before = match json {
+            Some(_) => files::read(&path, files::MAX_SETTINGS_FILE_SIZE).map_err(io_error_context("read", &path))?,
+            None => Vec::new(),
+        };
         Ok(Self { path, json, before })
     }
 

@@ -54,12 +54,9 @@ pub(crate) async fn replace(netlink: &Netlink, routes: &BTreeSet<ReturnRoute>) -
     }
     routing_rules::replace(netlink, |rule| (PRIORITY..=UDP_PRIORITY + 1).contains(&rule.priority), rules).await?;
 
-    for is_ipv4 in [true, false] {
-        // A kernel without IPv6 has no such routes.
-        for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
-            if TABLES.contains(&table_of(&route)) && !needed.contains(&(table_of(&route), destination_of(&route))) {
-                netlink.del_route(route).await?;
-            }
+    for route in netlink.routes_of_both_families().await? {
+        if TABLES.contains(&table_of(&route)) && !needed.contains(&(table_of(&route), destination_of(&route))) {
+            netlink.del_route(route).await?;
         }
     }
     Ok(())

@@ -242,15 +242,21 @@ impl Netlink {
         Ok(routes)
     }
 
+    /// Lists the IPv4 and IPv6 routes of all tables.
+    pub(crate) async fn routes_of_both_families(&self) -> Result<Vec<RouteMessage>, NetlinkError> {
+        let mut routes = self.all_routes(true).await?;
+        // A kernel without IPv6 has no such routes.
+        routes.extend(self.all_routes(false).await.unwrap_or_default());
+        Ok(routes)
+    }
+
     /// Returns the destinations of this host's routes in all tables, apart from weft's own and from default routes,
     /// which a VPN may split into halves.
     ///
     /// # Errors
     /// The kernel does not list its routes.
     pub async fn routed_subnets(&self) -> Result<Vec<Cidr>, NetlinkError> {
-        let mut routes = self.all_routes(true).await?;
-        // A kernel without IPv6 has no such routes.
-        routes.extend(self.all_routes(false).await.unwrap_or_default());
+        let mut routes = self.routes_of_both_families().await?;
         let links = self.all_links().await?;
         let ours: Vec<u32> =
             links.iter().filter(|link| name_of(link).starts_with("weft")).map(|link| link.header.index).collect();

@@ -42,7 +42,7 @@ impl Netlink {
     /// Returns a message that addresses the root queueing discipline of a link.
     async fn root_queue(&self, name: &str) -> Result<TcMessage, NetlinkError> {
         let mut message = TcMessage::default();
-        message.header.index = i32::try_from(self.link_index(name).await?).unwrap_or_default();
+        message.header.index = self.link_index(name).await?.cast_signed();
         message.header.parent = TcHandle::ROOT;
         Ok(message)
     }

@@ -202,9 +202,11 @@ async fn connect_to_bridge(
 
 async fn unused_link_name(netlink: &Netlink) -> Result<String, NetlinkError> {
     let taken = netlink.list_links(HOST_END_PREFIX).await?;
-    let unused =
-        (0..=taken.len()).map(|number| format!("{HOST_END_PREFIX}{number}")).find(|name| !taken.contains(name));
-    Ok(unused.unwrap_or_default())
+    let mut number = 0;
+    while taken.contains(&format!("{HOST_END_PREFIX}{number}")) {
+        number += 1;
+    }
+    Ok(format!("{HOST_END_PREFIX}{number}"))
 }
 
 /// Returns the source address that the host would use to reach `addr`. No packet is sent.

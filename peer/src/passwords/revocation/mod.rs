@@ -31,7 +31,7 @@ use weft_wire::hex::hex;
 pub(crate) use self::rejoin::Rejoining;
 use crate::checksum::Checksum;
 use crate::counted::Counted;
-use crate::host_message::{REVOCATION, header};
+use crate::host_message::{self, REVOCATION};
 use crate::mesh::Mesh;
 use crate::objects::Objects;
 use crate::outbox::Outbox;
@@ -99,7 +99,7 @@ impl Revocation {
     }
 
     fn emit(&self) -> serde_json::Result<Vec<u8>> {
-        Ok([header(REVOCATION, 0), serde_json::to_vec(self)?].concat())
+        host_message::encode(REVOCATION, 0, self)
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_revocation_of_release_0_5_0_is_read_whole_and_written_the_same() {
         let recorded = include_bytes!("../../../../tests/released/0.5.0/revocation.bin");
-        let text = recorded.strip_prefix(&*header(REVOCATION, 0)).unwrap();
+        let text = recorded.strip_prefix(&*host_message::header(REVOCATION, 0)).unwrap();
         let revocation: Revocation = serde_json::from_slice(text).unwrap();
         let id = key_from_hex(&revocation.key).unwrap().id();
         assert_eq!(id.to_string(), "bc9859f9");

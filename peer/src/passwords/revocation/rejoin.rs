@@ -24,7 +24,7 @@ use weft_wire::PeerName;
 use super::RevocationContext;
 use super::summary::PasswordSummary;
 use crate::Now;
-use crate::host_message::{PASSWORD_SUMMARY, header};
+use crate::host_message::{self, PASSWORD_SUMMARY};
 use crate::passwords::publish;
 use crate::passwords::table::MAX_PASSWORDS;
 use crate::state::key_from_hex;
@@ -90,10 +90,9 @@ impl RevocationContext<'_> {
             revisions: if self.is_rejoining() { None } else { Some(self.objects.count_confirmed()) },
             wants_reply,
         };
-        let Ok(text) = serde_json::to_vec(&message) else {
+        let Ok(body) = host_message::encode(PASSWORD_SUMMARY, 0, &message) else {
             return;
         };
-        let body = [header(PASSWORD_SUMMARY, 0), text].concat();
         // The message holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
         for &peer in to {
             if let Err(error) = self.mesh.router.send_to_neighbour(peer, body.clone(), self.now.instant) {

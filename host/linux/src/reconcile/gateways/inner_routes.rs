@@ -38,14 +38,11 @@ pub(super) async fn replace(
             missing.extend(subnets.into_iter().map(|subnet| ((subnet, link.header.index), bridge)));
         }
     }
-    for is_ipv4 in [true, false] {
-        // A kernel without IPv6 has no such routes.
-        for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
-            if table_of(&route) == INNER_TABLE
-                && missing.remove(&(destination_of(&route), link_of(&route).unwrap_or(0))).is_none()
-            {
-                netlink.del_route(route).await?;
-            }
+    for route in netlink.routes_of_both_families().await? {
+        if table_of(&route) == INNER_TABLE
+            && missing.remove(&(destination_of(&route), link_of(&route).unwrap_or(0))).is_none()
+        {
+            netlink.del_route(route).await?;
         }
     }
     for ((subnet, index), bridge) in missing {
