@@ -153,7 +153,7 @@ impl Peer {
                 }
             }
         } else {
-            fleet.keep_company(&mut self.mesh, now);
+            fleet.update_last_neighbours(&mut self.mesh, now);
         }
         self.effects.extend(fleet.take_unsaved().map(Effect::SaveKnownHosts));
     }

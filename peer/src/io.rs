@@ -56,7 +56,7 @@ pub enum Input {
     Saved(Result<(), String>),
     /// An allocator message that [`Effect::Release`] has released is to be sent.
     Send(AddressMessage),
-    /// The kernel's driver has sent a report.
+    /// The reconciler has sent a report.
     Kernel(Report),
     /// The result of [`Effect::Inspect`]; `None` if the host could not inspect the container.
     Inspected(SurveyRequester, Option<Inspection>),

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_rules::{Applied, Desired, Part, ReconcileFault, Subject, Tracker};
 
-/// The desired state of the kernel, and the reports of the driver that applies it.
+/// The desired state of the kernel, and the reports of the reconciler that applies it.
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
     pub(crate) desired: Desired,
     applied: BTreeMap<Part, Applied>,
-    /// The number of reports that the driver has sent on each part.
+    /// The number of reports that the reconciler has sent on each part.
     reports: BTreeMap<Part, u64>,
     /// The fill level of each table of tracked flows, in percent.
     pub(crate) tracking: BTreeMap<Tracker, u8>,
@@ -23,7 +23,7 @@ impl Kernel {
         self.applied.insert(applied.part, applied);
     }
 
-    /// Counts the driver's reports on a part.
+    /// Counts the reconciler's reports on a part.
     pub(crate) fn reports(&self, part: Part) -> u64 {
         self.reports.get(&part).copied().unwrap_or(0)
     }
@@ -48,7 +48,7 @@ impl Kernel {
         self.has_applied(part, self.desired.version(part))
     }
 
-    /// Returns all errors that the driver has reported for a part.
+    /// Returns all errors that the reconciler has reported for a part.
     pub(crate) fn errors(&self, part: Part) -> &[ReconcileFault] {
         self.applied.get(&part).map_or(&[], |applied| &applied.faults)
     }
@@ -66,7 +66,7 @@ impl Kernel {
         })
     }
 
-    /// Returns the error that the driver has reported for a subject in a part, if any.
+    /// Returns the error that the reconciler has reported for a subject in a part, if any.
     pub(crate) fn error(&self, part: Part, subject: &Subject) -> Option<&str> {
         let error = self.errors(part).iter().find(|error| error.subject == *subject)?;
         Some(&error.message)

@@ -75,7 +75,7 @@ use weft_router::{Identity, Psk, Router, TargetState};
 use weft_rules::Desired;
 use weft_wire::{PeerName, PeerUid};
 
-pub use self::changes::{Batch, Plan, Situation, Usage, UsageCounter};
+pub use self::changes::{Batch, NetworkSnapshot, Plan, Usage, UsageCounter};
 pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::endpoints::{EndpointCommands, check_labels};

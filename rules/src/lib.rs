@@ -1,12 +1,12 @@
 //! The desired state of a host's kernel, and the reports on its actual state.
 //!
 //! ```text
-//!   peer ──── Desired, Placement ────▶ driver in weft-linux ──▶ netlink
+//!   peer ──── Desired, Placement ────▶ reconciler in weft-linux ──▶ netlink
 //!        ◀──── Report ────────────────
 //! ```
 //!
-//! The peer decides and the driver applies; neither knows the other. [`Desired`] holds inputs that are cheap to
-//! gather. The rules that follow from them are built by [`policy`], [`service`] and [`gateway`], on the driver's
+//! The peer decides and the reconciler applies; neither knows the other. [`Desired`] holds inputs that are cheap to
+//! gather. The rules that follow from them are built by [`policy`], [`service`] and [`gateway`], on the reconciler's
 //! threads.
 //!
 //! Nothing here does I/O or reads a clock.
@@ -179,7 +179,7 @@ impl<T> Versioned<T> {
         }
     }
 
-    /// Raises the version of a known value without changing it, so that the driver reconciles it at once.
+    /// Raises the version of a known value without changing it, so that the reconciler applies it at once.
     pub fn touch(&mut self) {
         if self.version > 0 {
             self.version += 1;

@@ -72,7 +72,7 @@ pub struct FastDatapath {
 pub struct GatewayInstance {
     /// The gateway's definition.
     pub gateway: Arc<Gateway>,
-    /// True if this host should have the gateway's addresses. They expire unless the driver renews them.
+    /// True if this host should have the gateway's addresses. They expire unless the reconciler renews them.
     pub is_active: bool,
     /// True if the addresses are to be announced to neighbours, because another host has or had them.
     pub announces: bool,
@@ -117,7 +117,7 @@ pub struct ContainerPort {
 }
 
 /// The port to which a bridge sends the frames for a MAC. There are too many MACs to compare as a whole, so each change
-/// is passed to the driver on its own.
+/// is passed to the reconciler on its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
     /// The frames go to whichever port the bridge learns: the MAC is local or unknown.

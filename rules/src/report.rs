@@ -1,4 +1,4 @@
-//! The driver's reports to the peer: how far the desired state is in force, and what the driver observes on the host.
+//! The reconciler's reports to the peer: how far the desired state is in force, and what it observes on the host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use weft_wire::{MacAddr, NetworkKey};
 
 use crate::{LinkNames, Part};
 
-/// A report from the driver to the peer about the state of the kernel.
+/// A report from the reconciler to the peer about the state of the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Report {
     /// A new version of a part was reconciled, or the part's faults have changed.
@@ -72,11 +72,11 @@ pub struct Applied {
     pub part: Part,
     /// The version that was reconciled. Earlier ones may have been skipped.
     pub version: u64,
-    /// The faults that remain; the driver keeps trying to correct them.
+    /// The faults that remain; the reconciler keeps trying to correct them.
     pub faults: Vec<ReconcileFault>,
 }
 
-/// A difference between the kernel and the desired state that the driver could not correct.
+/// A difference between the kernel and the desired state that the reconciler could not correct.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReconcileFault {
     /// The thing that the fault concerns.
@@ -113,7 +113,7 @@ pub struct Ports {
     pub present: BTreeSet<String>,
     /// The ports whose other ends are in a container. An engine may keep that end on the host during a slow start.
     pub in_containers: BTreeSet<String>,
-    /// The ports that the driver would create again if they were deleted, or that vanished a moment ago and may be
+    /// The ports that the reconciler would create again if they were deleted, or that vanished a moment ago and may be
     /// replaced.
     pub restorable: BTreeSet<String>,
     /// The ids of the containers that the aliases of these ports name.

@@ -174,7 +174,7 @@ impl Config {
         self.peer.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
-    /// Returns the configuration of the driver that reconciles the kernel's state.
+    /// Returns the configuration of the reconciler of the kernel's state.
     pub(crate) fn kernel(&self) -> KernelConfig {
         KernelConfig {
             links: LinkNames { bridge: self.peer.bridge.clone(), tap: self.host.tap.clone() },

@@ -22,7 +22,7 @@ use crate::resolver::{AddressNetworks, ClientNetworks, Resolver};
 use crate::state::Writer;
 use crate::state::journal::JournalWriter;
 
-/// The sockets, threads and drivers on which the peer's effects are carried out.
+/// The sockets, threads and reconciler on which the peer's effects are carried out.
 pub(crate) struct Io {
     pub(crate) streams: Streams,
     pub(crate) forwarder: Forwarder,

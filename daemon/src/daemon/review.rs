@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weft_api::codes::Code;
 use weft_api::monitoring::{Load, Problem};
-use weft_peer::{Failure, Input, Situation, Usage, UsageCounter};
+use weft_peer::{Failure, Input, NetworkSnapshot, Usage, UsageCounter};
 use weft_rules::{Part, ServiceRules};
 use weft_settings::Settings;
 
@@ -45,7 +45,7 @@ pub(crate) async fn run(daemon: Handle) -> Result<(), Failure> {
 struct Facts {
     settings: Settings,
     totals: Totals,
-    situation: Situation,
+    snapshot: NetworkSnapshot,
     services: Option<ServiceRules>,
     paused_ports: BTreeSet<String>,
     /// A number that grows whenever objects or their containers change.
@@ -59,7 +59,7 @@ impl Facts {
         Self {
             settings: daemon.settings.clone(),
             totals: Totals::of(daemon),
-            situation: daemon.peer.situation(),
+            snapshot: daemon.peer.network_snapshot(),
             services: desired.containers.services.clone(),
             paused_ports: if has_services { daemon.peer.status().paused_ports() } else { BTreeSet::new() },
             version: Part::ALL.into_iter().map(|part| desired.version(part)).sum(),
@@ -81,10 +81,10 @@ impl Reviewer {
     fn review(&mut self, facts: Facts) -> Vec<Input> {
         let mut inputs = vec![Input::Load(facts.totals.load_since(replace(&mut self.totals, facts.totals)))];
         if replace(&mut self.version, facts.version) != facts.version {
-            self.new_usage = Some(self.usage.count(&facts.situation));
+            self.new_usage = Some(self.usage.count(&facts.snapshot));
             self.backends.set_services(&facts.services.unwrap_or_default());
         }
-        let mut problems = self.backends.review(&facts.situation, &facts.paused_ports, Instant::now());
+        let mut problems = self.backends.review(&facts.snapshot, &facts.paused_ports, Instant::now());
         if let Err(error) = facts.settings.reread() {
             let text = format!("weft will not start again until its settings are corrected: {error}");
             problems.push(Problem::of_router(Code::SettingsFile, text));

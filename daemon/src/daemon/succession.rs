@@ -66,7 +66,7 @@ impl Daemon {
         }
         let is_running = successor.is_running();
         self.sources.kernel.close();
-        // Without a runtime the driver ends with the process.
+        // Without a runtime the reconciler ends with the process.
         let _ = block_on(self.io.kernel.stop());
         if !successor.commit(self.io.forwarder.hand_over(&self.peer)) {
             return Succession::Failed;

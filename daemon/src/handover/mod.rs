@@ -7,7 +7,7 @@
 //!   its data plane and resolver go on
 //!                ─── Offer: the peer, descriptors ───▶ does all else that can fail, and sends nothing
 //!                ◀──────────────  Ready ─────────────
-//!   halts its driver and data plane
+//!   halts its reconciler and data plane
 //!                ─── Sessions: keys and counters ────▶ forwards, and answers calls and queries
 //!                ◀──────────────  Done ──────────────
 //!   answers the queries that it has read, and ends

@@ -14,7 +14,7 @@ use weft_api::service::Protocol;
 use weft_linux::container::inside;
 use weft_linux::container::listeners::{DOCKER_RESOLVER, no_listener};
 use weft_linux::system::executor::block_on;
-use weft_peer::Situation;
+use weft_peer::NetworkSnapshot;
 use weft_rules::ServiceRules;
 use weft_rules::policy::ContainerList;
 use weft_rules::service::{Service, balance};
@@ -92,7 +92,7 @@ impl Backends {
     /// Reads the sockets that were read longest ago, and returns a warning for each service that misses one.
     pub(crate) fn review(
         &mut self,
-        situation: &Situation,
+        snapshot: &NetworkSnapshot,
         paused_ports: &BTreeSet<String>,
         now: Instant,
     ) -> Vec<Problem> {
@@ -100,7 +100,7 @@ impl Backends {
         all.sort_by_key(|(_, finding)| finding.read_at);
         let (faulty, fine): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, finding)| finding.fault.is_some());
         let due = [faulty, fine].into_iter().flat_map(|targets| targets.into_iter().take(TARGETS_PER_REVIEW));
-        read(due.collect(), situation, paused_ports, now);
+        read(due.collect(), snapshot, paused_ports, now);
 
         let mut faults = BTreeMap::new();
         for (target, finding) in &self.targets {
@@ -120,7 +120,12 @@ impl Backends {
 }
 
 /// Updates the findings of some targets. A backend whose sockets cannot be read is given the benefit of the doubt.
-fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, paused_ports: &BTreeSet<String>, now: Instant) {
+fn read(
+    targets: Vec<(&Target, &mut Finding)>,
+    snapshot: &NetworkSnapshot,
+    paused_ports: &BTreeSet<String>,
+    now: Instant,
+) {
     let ports: BTreeSet<String> = targets.iter().map(|(target, _)| target.port.clone()).collect();
     if ports.is_empty() {
         return;
@@ -132,7 +137,7 @@ fn read(targets: Vec<(&Target, &mut Finding)>, situation: &Situation, paused_por
             if !finding.has_started && sockets.iter().any(|socket| socket.ip() != DOCKER_RESOLVER) {
                 *finding = Finding { has_started: true, ..Finding::default() };
             }
-            let name = situation.name_at(target.socket.ip());
+            let name = snapshot.name_at(target.socket.ip());
             if paused_ports.contains(&target.port) {
                 return Some(format!("{name} is paused, so it answers no request: `docker unpause` resumes it"));
             }

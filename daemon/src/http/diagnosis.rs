@@ -15,7 +15,7 @@ use weft_api::monitoring::{ContainerTraffic, Problem};
 use weft_api::paths::HostPaths;
 use weft_api::survey::Survey;
 use weft_api::{gateway_bridge, routes};
-use weft_peer::{Failure, Goal, Now, Peer, Pending, ReplyData, Situation, SurveyDetails};
+use weft_peer::{Failure, Goal, NetworkSnapshot, Now, Peer, Pending, ReplyData, SurveyDetails};
 use weft_wire::PeerName;
 
 use super::{Body, Reply, Segment, command, query};
@@ -75,7 +75,7 @@ async fn run_survey(
 async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
     let (survey, _) = run_survey(&daemon, Peer::survey).await?;
     let mut survey = daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?;
-    let usage = daemon.examine(Peer::situation, Situation::usage).await?;
+    let usage = daemon.examine(Peer::network_snapshot, NetworkSnapshot::usage).await?;
     let unused = usage.notes(&survey);
     survey.notes.extend(unused);
     Ok(Json(survey))

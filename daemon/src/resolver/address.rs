@@ -7,7 +7,7 @@ use anyhow::Context;
 use tracing::info;
 use weft_api::Cidr;
 use weft_linux::Netlink;
-use weft_linux::resolver_address::{self, station};
+use weft_linux::resolver_address::{self, resolver_namespace};
 use weft_linux::switch::bridge::network_alias_prefix;
 use weft_peer::Peer;
 use weft_wire::MacAddr;
@@ -19,7 +19,7 @@ use super::ClientNetworks;
 pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, pools: &[Cidr]) -> anyhow::Result<()> {
     let others = netlink.list_links_by_alias_prefix(&network_alias_prefix(bridge)).await?;
     let bridges: Vec<&str> = others.iter().map(String::as_str).chain([bridge]).collect();
-    if station::is_possible() {
+    if resolver_namespace::is_possible() {
         return Ok(resolver_address::clear(netlink, &bridges, addr).await?);
     }
     info!(

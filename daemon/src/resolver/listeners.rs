@@ -1,8 +1,8 @@
 //! Sets up and maintains the resolver's listeners.
 //!
-//! Usually the resolver appears as a separate host on each bridge and next to this host ([`Station`]), so nothing on
-//! this host can conflict with it. If this host has the address itself, because of `--dns-listen-address` or because
-//! network namespaces cannot be created, it listens like any other program.
+//! Usually the resolver appears as a separate host on each bridge and next to this host ([`ResolverNamespace`]), so
+//! nothing on this host can conflict with it. If this host has the address itself, because of `--dns-listen-address` or
+//! because network namespaces cannot be created, it listens like any other program.
 //!
 //! Invariant: any outside change to a link, an address or a rule is repaired at the next check.
 
@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 use weft_api::Cidr;
 use weft_linux::resolver_address::redirected::Redirection;
-use weft_linux::resolver_address::station::{Station, StationSide};
+use weft_linux::resolver_address::resolver_namespace::{NamespaceSide, ResolverNamespace};
 use weft_linux::resolver_address::untracked::Untracked;
 use weft_linux::resolver_address::{add_dns_address, is_in_place};
 use weft_linux::switch::bridge::BridgeError;
@@ -62,7 +62,8 @@ pub(super) struct Listeners {
     mode: ListenMode,
     /// Additional host addresses to listen on; `None` until listening succeeds.
     also: BTreeMap<SocketAddr, Option<JoinSet<()>>>,
-    /// The rules that redirect queries for additional addresses on bridges to the station, past the host's input rules.
+    /// The rules that redirect queries for additional addresses on bridges to the resolver namespace, past the host's
+    /// input rules.
     redirection: Redirection,
     /// The task that serves Docker's plugin; empty until listening succeeds.
     plugin: JoinSet<()>,
@@ -76,8 +77,8 @@ struct ListenerContext {
 }
 
 enum ListenMode {
-    /// This host does not have the resolver's address, so stations own it.
-    Stations(Stations),
+    /// This host does not have the resolver's address, so resolver namespaces own it.
+    Namespaces(Namespaces),
     /// This host has the resolver's address, and listens like any other program.
     Host {
         /// The tasks that serve queries from any link.
@@ -88,16 +89,16 @@ enum ListenMode {
     },
 }
 
-struct Stations {
-    served: BTreeMap<StationSide, ServedStation>,
+struct Namespaces {
+    served: BTreeMap<NamespaceSide, ServedNamespace>,
     untracked: Untracked,
 }
 
-/// A station and the tasks that serve it.
-struct ServedStation {
-    station: Station,
+/// A resolver namespace and the tasks that serve it.
+struct ServedNamespace {
+    namespace: ResolverNamespace,
     network: ArrivalNetwork,
-    /// The tasks that own the sockets, and so keep the station alive.
+    /// The tasks that own the sockets, and so keep the namespace alive.
     _tasks: JoinSet<()>,
 }
 
@@ -116,7 +117,7 @@ impl Listeners {
         let mode = if context.host_has_address().await? {
             context.listen_as_host()?
         } else {
-            ListenMode::Stations(Stations { served: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) })
+            ListenMode::Namespaces(Namespaces { served: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) })
         };
         let also = also_listen.into_iter().map(|address| (address, None));
         Ok(Self { context, mode, also: also.collect(), redirection: Redirection::start(), plugin: JoinSet::new() })
@@ -152,8 +153,8 @@ impl Listeners {
     /// Waits until another program may have changed one of the resolver's nftables tables.
     async fn disturbed(&mut self) {
         match &mut self.mode {
-            ListenMode::Stations(stations) => tokio::select! {
-                () = stations.untracked.disturbed() => {}
+            ListenMode::Namespaces(namespaces) => tokio::select! {
+                () = namespaces.untracked.disturbed() => {}
                 () = self.redirection.disturbed() => {}
             },
             ListenMode::Host { .. } => self.redirection.disturbed().await,
@@ -173,7 +174,7 @@ impl Listeners {
             let name = plugin::name(*context.listen.ip());
             faults.push(format!("containers on Docker's networks cannot ask for names: the socket @{name}: {error}"));
         }
-        if let ListenMode::Stations(_) = self.mode
+        if let ListenMode::Namespaces(_) = self.mode
             && context.host_has_address().await.unwrap_or(false)
         {
             // As when a host gets its address after weft has started.
@@ -183,7 +184,7 @@ impl Listeners {
             }
         }
         faults.extend(match &mut self.mode {
-            ListenMode::Stations(stations) => context.reconcile_stations(stations, clients).await,
+            ListenMode::Namespaces(namespaces) => context.reconcile_namespaces(namespaces, clients).await,
             ListenMode::Host { bridges, .. } => context.reconcile_bridges(bridges, clients).await,
         });
         for (address, tasks) in self.also.iter_mut().filter(|(_, tasks)| tasks.is_none()) {
@@ -193,10 +194,10 @@ impl Listeners {
             }
         }
         if !self.also.is_empty() {
-            let has_host_station = matches!(&self.mode, ListenMode::Stations(stations) if stations.served.contains_key(&StationSide::Host));
+            let has_host_namespace = matches!(&self.mode, ListenMode::Namespaces(namespaces) if namespaces.served.contains_key(&NamespaceSide::Host));
             // At an address where the resolver could not listen, another server may.
             let mut redirected = Vec::new();
-            if has_host_station {
+            if has_host_namespace {
                 redirected.extend(self.also.iter().filter(|(_, tasks)| tasks.is_some()).map(|(address, _)| *address));
             }
             self.redirection.reconcile(&context.netlink, *context.listen.ip(), &redirected).await;
@@ -277,16 +278,16 @@ impl ListenerContext {
         add_dns_address(&self.netlink, &bridges, addr, &clients.pools).await
     }
 
-    async fn reconcile_stations(&self, stations: &mut Stations, clients: &ClientNetworks) -> Vec<String> {
+    async fn reconcile_namespaces(&self, namespaces: &mut Namespaces, clients: &ClientNetworks) -> Vec<String> {
         let mut faults = Vec::new();
-        let Stations { served, untracked } = stations;
+        let Namespaces { served, untracked } = namespaces;
         untracked.set(&clients.bridges.keys().cloned().collect()).await;
         let wanted = sides(clients);
         served.retain(|side, entry| wanted.get(side) == Some(&entry.network));
         for (side, network) in wanted {
             let affected = describe_clients(&side);
             if let Some(entry) = served.get(&side) {
-                if entry.station.is_reachable(&self.netlink).await {
+                if entry.namespace.is_reachable(&self.netlink).await {
                     continue;
                 }
                 info!("{affected} could no longer reach the resolver: recreating its link");
@@ -300,58 +301,64 @@ impl ListenerContext {
         faults
     }
 
-    /// Creates and serves a station. Containers cannot specify a port, so it always listens on the standard one,
-    /// whatever else is configured.
-    async fn open(&self, side: StationSide, network: ArrivalNetwork, mac: MacAddr) -> anyhow::Result<ServedStation> {
+    /// Creates and serves a resolver namespace. Containers cannot specify a port, so it always listens on the standard
+    /// one, whatever else is configured.
+    async fn open(
+        &self,
+        side: NamespaceSide,
+        network: ArrivalNetwork,
+        mac: MacAddr,
+    ) -> anyhow::Result<ServedNamespace> {
         let addr = *self.listen.ip();
         let ports = BTreeSet::from([self.listen.port(), DNS_PORT]);
         let registry = &self.service.sockets;
         let prefix = match &side {
-            StationSide::Host => "station host ".to_owned(),
-            StationSide::Bridge(bridge) => format!("station on {bridge} "),
+            // The prefixes are part of the handover, so all releases must agree on them.
+            NamespaceSide::Host => "station host ".to_owned(),
+            NamespaceSide::Bridge(bridge) => format!("station on {bridge} "),
         };
         let wanted: Vec<SocketAddr> = ports.into_iter().map(|port| (addr, port).into()).collect();
         let (links, inherited): (Vec<_>, Vec<_>) = SocketPair::inherit(registry, &prefix).into_iter().unzip();
-        let station = match links.first().and_then(|name| name.split(' ').next()) {
+        let namespace = match links.first().and_then(|name| name.split(' ').next()) {
             Some(link) => {
                 let addresses = inherited.iter().filter_map(|pair| pair.udp.local_addr().ok());
-                Station::inherit(&self.netlink, link, side.clone(), addr, addresses.eq(wanted.clone())).await
+                ResolverNamespace::inherit(&self.netlink, link, side.clone(), addr, addresses.eq(wanted.clone())).await
             }
             None => None,
         };
-        let (station, sockets) = match station {
-            Some(station) => (station, Ok(inherited)),
+        let (namespace, sockets) = match namespace {
+            Some(namespace) => (namespace, Ok(inherited)),
             None => {
                 let listen = move || wanted.into_iter().map(|at| SocketPair::open(at, None)).collect();
-                Station::open(side, addr, mac, listen).await?
+                ResolverNamespace::open(side, addr, mac, listen).await?
             }
         };
         let mut tasks = JoinSet::new();
         for (number, sockets) in sockets?.into_iter().enumerate() {
-            let sockets = sockets.keep(registry, &format!("{prefix}{} {number}", station.link()))?;
+            let sockets = sockets.keep(registry, &format!("{prefix}{} {number}", namespace.link()))?;
             self.service.serve(sockets, network.clone(), &mut tasks)?;
         }
-        Ok(ServedStation { station, network, _tasks: tasks })
+        Ok(ServedNamespace { namespace, network, _tasks: tasks })
     }
 }
 
 /// Returns the sides from which the resolver must be reachable, each with its network.
-fn sides(clients: &ClientNetworks) -> BTreeMap<StationSide, ArrivalNetwork> {
+fn sides(clients: &ClientNetworks) -> BTreeMap<NamespaceSide, ArrivalNetwork> {
     let mut sides = BTreeMap::new();
     for (bridge, network) in &clients.bridges {
-        sides.insert(StationSide::Bridge(bridge.clone()), Some(network.clone()));
+        sides.insert(NamespaceSide::Bridge(bridge.clone()), Some(network.clone()));
     }
     if !sides.is_empty() {
-        sides.insert(StationSide::Host, None);
+        sides.insert(NamespaceSide::Host, None);
     }
     sides
 }
 
 /// Describes the clients on one side, for messages.
-fn describe_clients(side: &StationSide) -> String {
+fn describe_clients(side: &NamespaceSide) -> String {
     match side {
-        StationSide::Host => "this host and containers on Docker's own bridges".to_owned(),
-        StationSide::Bridge(bridge) => format!("containers at the bridge {bridge}"),
+        NamespaceSide::Host => "this host and containers on Docker's own bridges".to_owned(),
+        NamespaceSide::Bridge(bridge) => format!("containers at the bridge {bridge}"),
     }
 }
 

@@ -1,8 +1,8 @@
-//! The address to which containers send DNS queries. It is in a namespace of the resolver's own (a [`station`]) or, if
-//! none can be created, on the host's bridges, with routes for the replies.
+//! The address to which containers send DNS queries. It is in a namespace of the resolver's own
+//! ([`resolver_namespace`]) or, if none can be created, on the host's bridges, with routes for the replies.
 
 pub mod redirected;
-pub mod station;
+pub mod resolver_namespace;
 mod table;
 pub mod untracked;
 
@@ -69,7 +69,7 @@ pub async fn add_dns_address(
     }
 
     for bridge in bridges {
-        // Containers may remember the MAC of a station, or of an earlier bridge.
+        // Containers may remember the MAC of a resolver namespace, or of an earlier bridge.
         if let Some(mac) = mac_of(&netlink.link(bridge).await?) {
             netlink.announce(bridge, mac).await?;
         }

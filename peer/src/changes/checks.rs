@@ -12,7 +12,7 @@ use weft_rules::manifest::{Manifest, OutsideName};
 use weft_rules::policy::Policy;
 use weft_rules::service::Service;
 
-use super::Situation;
+use super::NetworkSnapshot;
 use crate::objects::{Edit, service};
 use crate::{Failure, Object, Peer, gateways};
 
@@ -38,14 +38,14 @@ pub(super) fn ensure_within_limits(manifests: &[Manifest]) -> Result<(), Failure
 }
 
 /// Refuses a policy that selects a container with an interface on which no policy can hold.
-fn ensure_filtered(policy: &Policy, situation: &Situation) -> Result<(), Failure> {
-    for (host, container) in &situation.containers {
+fn ensure_filtered(policy: &Policy, snapshot: &NetworkSnapshot) -> Result<(), Failure> {
+    for (host, container) in &snapshot.containers {
         if let Some(labels) = &container.labels
             && let Some(link) = labels.get(UNFILTERED_LABEL)
             && let Some(address) = container.addresses.first()
-            && policy.selects(labels, &situation.namespaces)
+            && policy.selects(labels, &snapshot.namespaces)
         {
-            let (name, host) = (situation.name_at(*address), situation.nickname(*host));
+            let (name, host) = (snapshot.name_at(*address), snapshot.nickname(*host));
             let error = format!(
                 "it selects {name} on {host}, whose interface {link} leads to no bridge of that host, so that weft cannot filter it"
             );
@@ -66,7 +66,7 @@ impl Peer {
             return Err(Failure::bad(error).hint("merge some policies, or remove names with `weft dns remove`"));
         }
 
-        let after = self.situation_after(edits);
+        let after = self.snapshot_after(edits);
         let services = Vec::from_iter(after.all_services().cloned());
         for outside in edits.iter().flat_map(Edit::decoded::<OutsideName>) {
             if after.services.iter().any(|service| service.spec().name == outside.name) {

@@ -16,8 +16,8 @@ use weft_rules::policy::{Direction, End, Opening, Relabelled, namespace, opening
 use weft_rules::service::Service;
 use weft_wire::PeerName;
 
-use super::Situation;
-use super::situation::list;
+use super::NetworkSnapshot;
+use super::network_snapshot::list;
 use crate::Object;
 use crate::warning::{ClosedPorts, MAX_NAMED};
 
@@ -30,16 +30,16 @@ type Place = (String, PeerName);
 /// The network before and after a change. Comparing them takes too long for the event loop.
 #[derive(Debug)]
 pub struct Plan {
-    before: Situation,
-    after: Situation,
+    before: NetworkSnapshot,
+    after: NetworkSnapshot,
     /// False on a host that is no admin.
     may_apply: bool,
 }
 
 impl Plan {
-    /// Pairs two situations. If hosts and containers stay as they are, the services that do so too are left out, so
+    /// Pairs two snapshots. If hosts and containers stay as they are, the services that do so too are left out, so
     /// that adding one costs little among hundreds.
-    pub(super) fn new(mut before: Situation, mut after: Situation, may_apply: bool) -> Self {
+    pub(super) fn new(mut before: NetworkSnapshot, mut after: NetworkSnapshot, may_apply: bool) -> Self {
         if before.hosts == after.hosts && before.scopes == after.scopes {
             let [old, new] = [&before, &after].map(|one| HashSet::<_>::from_iter(one.services.iter().map(Arc::as_ptr)));
             before.services.retain(|service| !new.contains(&Arc::as_ptr(service)));
@@ -51,7 +51,7 @@ impl Plan {
     /// Returns the objects that differ, and all consequences.
     pub fn outcome(&self) -> AppliedManifests {
         let mut outcome = AppliedManifests::default();
-        let [before, after] = [&self.before, &self.after].map(Situation::manifests);
+        let [before, after] = [&self.before, &self.after].map(NetworkSnapshot::manifests);
         let unused: BTreeMap<_, _> = self.after.usage().unused().collect();
         for title in BTreeSet::from_iter(before.keys().chain(after.keys())) {
             let pair = [before.get(title), after.get(title)];
@@ -220,11 +220,11 @@ impl Plan {
 
     /// Returns the containers that no policy restricts in a direction any more, each by its first address.
     fn unprotected(&self, direction: Direction) -> Vec<IpAddr> {
-        let [before, after] = [&self.before, &self.after].map(|situation| {
-            let policies = situation.all_policies().filter(move |policy| policy.restricts(direction));
-            situation.containers.iter().map(move |(_, container)| {
+        let [before, after] = [&self.before, &self.after].map(|snapshot| {
+            let policies = snapshot.all_policies().filter(move |policy| policy.restricts(direction));
+            snapshot.containers.iter().map(move |(_, container)| {
                 let labels = container.labels.as_ref();
-                policies.clone().any(|policy| labels.is_none_or(|labels| policy.selects(labels, &situation.namespaces)))
+                policies.clone().any(|policy| labels.is_none_or(|labels| policy.selects(labels, &snapshot.namespaces)))
             })
         });
         let opened = self.before.containers.iter().zip(before.zip(after)).filter(|(_, (was, is))| *was && !is);
@@ -252,7 +252,7 @@ impl Plan {
                 containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
             }
         }
-        let (found, are_all) = openings([&self.before, &self.after].map(Situation::verdicts), &containers);
+        let (found, are_all) = openings([&self.before, &self.after].map(NetworkSnapshot::verdicts), &containers);
 
         let mut sentences = Vec::from_iter(found.iter().take(MAX_OPENINGS).map(|Opening { from, to, ports }| {
             format!("policies will allow connections from {} to {} on {ports}", self.ends(from), self.ends(to))
@@ -278,7 +278,7 @@ impl Plan {
             let labels = [new.labels.as_ref(), old.labels.as_ref()];
             containers.extend(old.addresses.iter().map(|&address| Relabelled { address, labels }));
         }
-        let (found, _) = openings([&self.after, &self.before].map(Situation::verdicts), &containers);
+        let (found, _) = openings([&self.after, &self.before].map(NetworkSnapshot::verdicts), &containers);
         let sentences = found.iter().take(MAX_NAMED).map(|Opening { from, to, ports }| {
             let (from, to) = (self.ends(from), self.ends(to));
             format!("policies will restrict connections from {from} to {to}, which are now allowed on {ports}")
@@ -288,7 +288,7 @@ impl Plan {
 
     /// Describes the ports that Docker publishes, and at which policies admit no client after the change.
     fn closed_docker_ports(&self) -> Vec<String> {
-        let [before, after] = [&self.before, &self.after].map(Situation::verdicts);
+        let [before, after] = [&self.before, &self.after].map(NetworkSnapshot::verdicts);
         let mut sentences = BTreeSet::new();
         for ((host, old), (_, new)) in self.before.containers.iter().zip(&self.after.containers) {
             let ranges = old.labels.as_ref().map(PortRange::of_labels).unwrap_or_default();
@@ -350,14 +350,14 @@ impl Plan {
 }
 
 /// Returns the service behind each port that is published on a host that is up.
-fn published_ports(situation: &Situation) -> BTreeMap<Place, Arc<Service>> {
+fn published_ports(snapshot: &NetworkSnapshot) -> BTreeMap<Place, Arc<Service>> {
     let mut ports = BTreeMap::new();
-    for service in &situation.services {
+    for service in &snapshot.services {
         let Some(publication) = service.publication() else {
             continue;
         };
         let address = publication.address.map(|addr| format!(" at {addr}")).unwrap_or_default();
-        for host in situation.hosts_among(&publication.hosts) {
+        for host in snapshot.hosts_among(&publication.hosts) {
             for port in &publication.ports {
                 ports.insert((format!("{}/{}{address}", port.port, port.protocol), host), service.clone());
             }
@@ -371,7 +371,7 @@ fn covers(subnets: &[Cidr], inner: Cidr) -> bool {
 }
 
 /// Returns the names that hide containers of the same name.
-fn fixed_names(situation: &Situation) -> BTreeSet<String> {
-    let of_services = situation.services.iter().map(|service| service.id());
-    of_services.chain(situation.outside_names.iter().map(|outside| outside.id())).collect()
+fn fixed_names(snapshot: &NetworkSnapshot) -> BTreeSet<String> {
+    let of_services = snapshot.services.iter().map(|service| service.id());
+    of_services.chain(snapshot.outside_names.iter().map(|outside| outside.id())).collect()
 }

@@ -10,7 +10,7 @@
 mod addresses;
 mod checks;
 mod consequences;
-mod situation;
+mod network_snapshot;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ use weft_rules::service::Service;
 use weft_wire::PeerName;
 
 pub use self::consequences::Plan;
-pub use self::situation::Situation;
+pub use self::network_snapshot::NetworkSnapshot;
 pub use self::usage::{Usage, UsageCounter};
 use crate::containers::PATH_LABELS;
 use crate::host_message::DECIDED;
@@ -50,7 +50,7 @@ pub struct Batch {
 impl Peer {
     /// Returns all that admins have set up.
     pub fn export(&self) -> Vec<Manifest> {
-        self.situation().manifests().into_values().collect()
+        self.network_snapshot().manifests().into_values().collect()
     }
 
     /// Takes the first step of a change: refuses more manifests than a network holds, and asks all hosts for the labels
@@ -90,21 +90,20 @@ impl Peer {
 
     /// Tries a batch on a copy of the network. Any host may do that.
     pub fn plan(&self, batch: &Batch, now: Now) -> Result<Plan, Failure> {
-        let mut after = self.situation_after(&self.revisions(batch, now)?);
+        let mut after = self.snapshot_after(&self.revisions(batch, now)?);
         for (host, scope) in self.scopes_after(batch) {
             after.set_scope(host, self.trust.unique_name(host), Some(scope));
         }
-        Ok(Plan::new(self.situation(), after, self.may_decide(self.mesh.name())))
+        Ok(Plan::new(self.network_snapshot(), after, self.may_decide(self.mesh.name())))
     }
 
     /// Tries the change of a command that takes no manifest.
     pub fn plan_command(&self, change: &Change, now: Now) -> Result<Plan, Failure> {
-        let mut after = self.situation();
+        let mut after = self.network_snapshot();
         match change {
             Change::Remove { kind, names } => {
                 let kinds = Kind::ALL.into_iter().filter(|known| known.label() == kind);
-                after =
-                    self.situation_after(&Vec::from_iter(kinds.map(|kind| self.objects.removals(kind, names, now))));
+                after = self.snapshot_after(&Vec::from_iter(kinds.map(|kind| self.objects.removals(kind, names, now))));
             }
             // The other commands were released for networks with passwords, where they ask nothing.
             _ if !self.trust.is_enforced() => {}
@@ -125,7 +124,7 @@ impl Peer {
                         let ids = dropped.iter().filter(|(other, _)| *other == kind).map(|(_, id)| id);
                         self.objects.removals(kind, ids, now)
                     });
-                    after = Situation { dropped, ..self.situation_after(&removals) };
+                    after = NetworkSnapshot { dropped, ..self.snapshot_after(&removals) };
                 }
             }
             Change::Domain(domain) => {
@@ -133,7 +132,7 @@ impl Peer {
             }
             _ => return Err(Failure::bad("this router cannot foresee such a change")),
         }
-        Ok(Plan::new(self.situation(), after, true))
+        Ok(Plan::new(self.network_snapshot(), after, true))
     }
 
     /// Applies a batch, all or none. The reply waits until its policies are in force here.

@@ -14,7 +14,7 @@ use weft_rules::policy::{Container, Namespaces, Policy};
 use weft_rules::service::Service;
 use weft_wire::PeerName;
 
-use super::Situation;
+use super::NetworkSnapshot;
 use crate::Object;
 use crate::problems::problem;
 use crate::warning::MAX_NAMED;
@@ -48,7 +48,7 @@ struct Criteria {
     hosts: BTreeSet<PeerName>,
 }
 
-impl Situation {
+impl NetworkSnapshot {
     /// Counts the containers of each object. This takes time in proportion to objects times containers.
     pub fn usage(&self) -> Usage {
         self.criteria().usage(&self.containers)
@@ -72,9 +72,9 @@ impl Situation {
 }
 
 impl UsageCounter {
-    /// Returns the same as [`Situation::usage`].
-    pub fn count(&mut self, situation: &Situation) -> Usage {
-        self.update(situation.criteria(), &situation.containers);
+    /// Returns the same as [`NetworkSnapshot::usage`].
+    pub fn count(&mut self, snapshot: &NetworkSnapshot) -> Usage {
+        self.update(snapshot.criteria(), &snapshot.containers);
         self.usage.clone()
     }
 

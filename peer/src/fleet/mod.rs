@@ -6,7 +6,7 @@
 //!                                          └─▶ shares: the allocator's listing
 //! ```
 
-mod company;
+mod last_neighbours;
 mod seeking;
 mod shares;
 

@@ -42,7 +42,7 @@ pub struct Publishing {
     pub docker_subnets: Vec<Cidr>,
     /// The host's ports that lead to containers. They count as programs, although no socket holds them.
     pub host_ports: Sockets,
-    /// The sockets of the host's programs that keep their clients, which only the kernel driver knows.
+    /// The sockets of the host's programs that keep their clients, which only the reconciler knows.
     pub spared: Sockets,
 }
 

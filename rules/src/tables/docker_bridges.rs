@@ -1,7 +1,7 @@
 //! The tables around the bridges of Docker that weft joins across hosts.
 //!
 //! ```text
-//!   Docker's gateway ── Docker's bridge ── leg ══ weft's own bridge ── the host's access, gateways and published ports
+//!   Docker's gateway ── Docker's bridge ── veth ═ weft's own bridge ── the host's access, gateways and published ports
 //!                        │           │
 //!                    container      TAP, VXLAN
 //! ```
@@ -80,7 +80,7 @@ impl JoinedBridge {
 }
 
 /// Returns the names of the veth pair between the two bridges: the end on weft's own, and the end on Docker's.
-pub fn leg(own_bridge: &str) -> [String; 2] {
+pub fn bridge_veth(own_bridge: &str) -> [String; 2] {
     ['w', 'd'].map(|side| format!("{own_bridge}{side}"))
 }
 
@@ -107,12 +107,12 @@ fn close_ports(table: &mut Table, bridges: &[JoinedBridge]) {
     let mut unanswered = Vec::new();
     let mut forward = Vec::new();
     for bridge in bridges {
-        let [_, leg] = leg(&bridge.own_bridge);
-        closed.extend([Iifname, Oifname].map(|end| Rule::new().eq(end, &leg).drop()));
+        let [_, veth] = bridge_veth(&bridge.own_bridge);
+        closed.extend([Iifname, Oifname].map(|end| Rule::new().eq(end, &veth).drop()));
         // This also keeps other hosts from any further port, such as one to the LAN, which would close a loop.
         for port in bridge.remote_ports() {
             for (end, other_group, other_name) in [(Iifname, Oifgroup, Oifname), (Oifname, Iifgroup, Iifname)] {
-                let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &port).ne(other_name, &leg);
+                let unadopted = Rule::new().ne(other_group, ADOPTED).eq(end, &port).ne(other_name, &veth);
                 forward.push(unadopted.is_not(other_name, Test::StartsWith(PORT_PREFIX.to_owned())).drop());
             }
         }
@@ -134,12 +134,13 @@ fn close_ports(table: &mut Table, bridges: &[JoinedBridge]) {
     table.add_chain("input_closed", Chain::filter(Hook::Input, PRIORITY, [from.goto("unanswered")]));
 }
 
-/// Keeps Docker's gateway from other hosts and from the leg, and lets each bridge answer ARP only for its own addresses.
+/// Keeps Docker's gateway from other hosts and from the bridge veth, and lets each bridge answer ARP only for its own
+/// addresses.
 fn keep_gateway_local(table: &mut Table, bridges: &[JoinedBridge]) {
     let mut input = vec![Rule::new().eq(Iifgroup, ADOPTED).set_mark_bits(FROM_CONTAINER).accept()];
     let mut output = Vec::new();
     for bridge in bridges {
-        let [own_end, docker_end] = leg(&bridge.own_bridge);
+        let [own_end, docker_end] = bridge_veth(&bridge.own_bridge);
         for port in bridge.remote_ports().iter().chain([&docker_end]) {
             input.push(Rule::new().eq(Iifname, port).drop());
             output.push(Rule::new().eq(Oifname, port).drop());
@@ -180,7 +181,7 @@ fn limit_routing(table: &mut Table, bridges: &[JoinedBridge], mac: MacAddr) {
     let mut forward = Vec::new();
     for JoinedBridge { docker, own_bridge, is_routed, .. } in bridges {
         let from_docker = Rule::new().eq(Iifname, &docker.name);
-        // `br_netfilter` would translate the leg's frames on the wrong bridge.
+        // `br_netfilter` would translate the bridge veth's frames on the wrong bridge.
         untracked.extend([EtherSaddr, EtherDaddr].map(|end| from_docker.clone().eq(end, mac).notrack()));
 
         // The host's own broadcasts come back without a port.

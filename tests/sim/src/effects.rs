@@ -84,9 +84,9 @@ impl World {
             return;
         }
         let now = self.now_at(n);
-        let driver = &mut self.up(n).driver;
-        driver.rounds += 1;
-        if has_reconciled || driver.rounds.is_multiple_of(ROUNDS_PER_CHECK) {
+        let reconciler = &mut self.up(n).reconciler;
+        reconciler.rounds += 1;
+        if has_reconciled || reconciler.rounds.is_multiple_of(ROUNDS_PER_CHECK) {
             let differences = self.up(n).derive_in_full(now);
             assert!(
                 differences.is_empty(),

@@ -1,5 +1,5 @@
-//! A host's kernel and its driver: each part of the desired state comes into force on its own, late, and not always at
-//! the first attempt, as in `host/linux/src/reconcile/`.
+//! A host's kernel and its reconciler: each part of the desired state comes into force on its own, late, and not always
+//! at the first attempt, as in `host/linux/src/reconcile/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use weft_rules::{
 
 use crate::world::{Delivery, World};
 
-/// The time that the driver waits after the kernel has refused a table.
+/// The time that the reconciler waits after the kernel has refused a table.
 const KERNEL_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The longest stall of the kernel. It exceeds a host's wait before it activates a gateway, and the timeout of a reply.
 const MAX_KERNEL_STALL_MS: u64 = 10_000;
@@ -28,15 +28,15 @@ pub(crate) struct Kernel {
     pub(crate) is_uplink_down: bool,
 }
 
-/// The kernel driver of one run of a peer.
+/// The reconciler of one run of a peer.
 #[derive(Debug, Default)]
-pub(crate) struct Driver {
+pub(crate) struct Reconciler {
     desired: Desired,
-    /// The last version of each part that the driver has finished.
+    /// The last version of each part that the reconciler has finished.
     done: BTreeMap<Part, u64>,
     /// The parts in progress, each with the desired state at its start.
     busy: BTreeMap<Part, Desired>,
-    /// The parts that the driver has tried to write.
+    /// The parts that the reconciler has tried to write.
     adopted: BTreeSet<Part>,
     /// The parts whose last write the kernel has refused.
     pub(crate) refused: BTreeSet<Part>,
@@ -45,11 +45,11 @@ pub(crate) struct Driver {
 }
 
 impl World {
-    /// Gives the peer's new desired state to its driver, which starts on the parts that have changed.
+    /// Gives the peer's new desired state to its reconciler, which starts on the parts that have changed.
     pub(crate) fn reconcile(&mut self, n: usize) {
         let up = self.up(n);
-        up.driver.desired = up.desired().clone();
-        assert!(up.driver.desired.fast_datapath.admitted.is_empty(), "a host is admitted without trust");
+        up.reconciler.desired = up.desired().clone();
+        assert!(up.reconciler.desired.fast_datapath.admitted.is_empty(), "a host is admitted without trust");
         for part in Part::ALL {
             self.start_part(n, part, Duration::ZERO);
         }
@@ -61,16 +61,16 @@ impl World {
         let peer = &mut self.peers[n];
         peer.kernel.is_uplink_down ^= true;
         if let Some(up) = &mut peer.up {
-            up.driver.done.remove(&Part::Gateways);
+            up.reconciler.done.remove(&Part::Gateways);
             self.start_part(n, Part::Gateways, Duration::ZERO);
         }
     }
 
     fn start_part(&mut self, n: usize, part: Part, pause: Duration) {
-        let driver = &mut self.up(n).driver;
-        let done = driver.done.get(&part).copied().unwrap_or(0);
-        if driver.desired.version(part) > done && !driver.busy.contains_key(&part) {
-            driver.busy.insert(part, driver.desired.clone());
+        let reconciler = &mut self.up(n).reconciler;
+        let done = reconciler.done.get(&part).copied().unwrap_or(0);
+        if reconciler.desired.version(part) > done && !reconciler.busy.contains_key(&part) {
+            reconciler.busy.insert(part, reconciler.desired.clone());
             let mut delay = pause + self.latency(self.host_faults.kernel_ms);
             let is_table = matches!(part, Part::Policies | Part::GatewayRules);
             if is_table && self.chance(self.host_faults.stalls) {
@@ -82,7 +82,7 @@ impl World {
     }
 
     pub(crate) fn end_part(&mut self, n: usize, part: Part) {
-        let desired = self.up(n).driver.busy.remove(&part).unwrap();
+        let desired = self.up(n).reconciler.busy.remove(&part).unwrap();
         let version = desired.version(part);
         let kernel = &self.peers[n].kernel;
         let (has_table, is_complete, wants_table) = match part {
@@ -99,27 +99,27 @@ impl World {
             _ => (false, true, false),
         };
 
-        let driver = &mut self.up(n).driver;
+        let reconciler = &mut self.up(n).reconciler;
         // The table of an earlier run stays until the peer has caught up.
-        if has_table && !is_complete && !driver.adopted.contains(&part) {
-            driver.done.insert(part, version);
+        if has_table && !is_complete && !reconciler.adopted.contains(&part) {
+            reconciler.done.insert(part, version);
             self.start_part(n, part, Duration::ZERO);
             return;
         }
 
-        let is_first = driver.adopted.insert(part);
+        let is_first = reconciler.adopted.insert(part);
         let mut errors = Vec::new();
         let mut observed = None;
         if wants_table && self.chance(self.host_faults.refusals) {
             self.count_fault("kernel refused");
-            self.up(n).driver.refused.insert(part);
+            self.up(n).reconciler.refused.insert(part);
             errors.push(ReconcileFault { subject: Subject::Host, message: "out of memory".to_owned() });
             self.start_part(n, part, KERNEL_RETRY_DELAY);
         } else {
             observed = self.write_part(n, part, &desired, is_first);
             self.check_gateway_rules(n);
-            self.up(n).driver.refused.remove(&part);
-            self.up(n).driver.done.insert(part, version);
+            self.up(n).reconciler.refused.remove(&part);
+            self.up(n).reconciler.done.insert(part, version);
             self.start_part(n, part, Duration::ZERO);
         }
 
@@ -129,7 +129,7 @@ impl World {
         self.dispatch(n, Input::Kernel(Report::Applied(Applied { part, version, faults: errors })));
     }
 
-    /// Writes a part to the kernel; returns the driver's report of what it has observed there, if any.
+    /// Writes a part to the kernel; returns the reconciler's report of what it has observed there, if any.
     fn write_part(&mut self, n: usize, part: Part, desired: &Desired, is_first: bool) -> Option<Report> {
         let kernel = &mut self.peers[n].kernel;
         match part {
@@ -137,7 +137,7 @@ impl World {
             Part::Fence => kernel.fence = desired.fence.value().clone(),
             Part::GatewayRules => kernel.gateway_rules = desired.gateway_rules.value().clone(),
             Part::Gateways => {
-                // The driver of a new run finds the addresses that the last one left.
+                // The reconciler of a new run finds the addresses that the last one left.
                 let inherited = if is_first { kernel.gateways.clone() } else { BTreeSet::new() };
                 let active = desired.gateways.iter().filter(|instance| instance.is_active);
                 kernel.gateways = active.map(|instance| instance.gateway.spec().name.clone()).collect();

@@ -150,7 +150,7 @@ impl Model {
         self.recheck_rings = true;
     }
 
-    /// Returns the host's ends of its containers' interfaces, as the driver lists them after applying `version`.
+    /// Returns the host's ends of its containers' interfaces, as the reconciler lists them after applying `version`.
     pub(crate) fn port_list(&self, host: usize, version: u64) -> Ports {
         let (mut present, containers): (BTreeSet<_>, _) = self.engines.ports(host).into_iter().unzip();
         present.extend(self.containers_on(host).into_iter().map(port));

@@ -370,7 +370,7 @@ impl World {
     /// Checks that a host is active for exactly the gateways for which it ranks first among the able hosts of its
     /// group.
     pub(crate) fn gateway_problem(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
-        if self.peers[a].up().driver.refused.contains(&Part::GatewayRules) {
+        if self.peers[a].up().reconciler.refused.contains(&Part::GatewayRules) {
             return Some("has yet to write its gateways' rules again".to_owned());
         }
         let able: BTreeSet<usize> = group.iter().copied().filter(|n| !self.peers[*n].kernel.is_uplink_down).collect();

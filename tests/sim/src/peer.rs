@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::commands::Request;
 use crate::dataplane::{Forwarding, Receiver};
 use crate::disk::{Disk, Drive, Writer};
-use crate::kernel::{Driver, Kernel};
+use crate::kernel::{Kernel, Reconciler};
 use crate::model::domain;
 use crate::wires::PORT;
 use crate::world::World;
@@ -75,7 +75,7 @@ pub(crate) struct Peer {
 pub(crate) struct RunningPeer {
     pub(crate) peer: weft_peer::Peer,
     pub(crate) writer: Writer,
-    pub(crate) driver: Driver,
+    pub(crate) reconciler: Reconciler,
     /// The commands that wait for their replies, each with whether its change has been on the disk.
     pub(crate) requests: BTreeMap<Ticket, (Request, bool)>,
     /// The copy of the names that a resolver answers from.
@@ -315,7 +315,7 @@ impl World {
             forwarding: Forwarding::empty(run.mesh().macs().table().view()),
             peer: run,
             writer: Writer::new(disk),
-            driver: Driver::default(),
+            reconciler: Reconciler::default(),
             requests: BTreeMap::new(),
             gossip_sent: 0,
             sessions: BTreeMap::new(),

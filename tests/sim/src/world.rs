@@ -93,7 +93,7 @@ pub(crate) enum Delivery {
     Datagram(Wire, Vec<u8>),
     /// The end of a disk write, for a host and a run of its peer.
     Written(usize, u64),
-    /// The end of the kernel driver's work on a part of the desired state, for a host and a run of its peer.
+    /// The end of the reconciler's work on a part of the desired state, for a host and a run of its peer.
     Reconciled(usize, u64, Part),
     /// An engine's retry of a container's attach.
     Attach(usize),

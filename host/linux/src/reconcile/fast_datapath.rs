@@ -24,8 +24,8 @@ use weft_rules::{self as desired, Report, Versioned};
 use weft_wire::fast_datapath::PROBE_ETHERTYPE;
 use weft_wire::{Network, NetworkKey};
 
-use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::links::Switches;
+use super::reconciler::{Outcome, Pace, Reconcile, Reports};
 use super::{Context, KernelConfig, publish};
 use crate::firewall::nftables::{self, Synced, TableWriter};
 use crate::net::notices::NotificationSocket;
@@ -51,7 +51,7 @@ pub(super) struct Device {
     pub(super) opened_at: Instant,
 }
 
-/// The part of the driver that maintains the VXLAN devices and their guard.
+/// The part of the reconciler that maintains the VXLAN devices and their guard.
 pub(super) struct FastDatapath {
     config: Arc<KernelConfig>,
     netlink: Netlink,

@@ -15,15 +15,15 @@ use weft_rules::nft::{Ip, Table};
 use weft_rules::tables::{expose, router_advertisements};
 use weft_rules::{Exposed, HostFilter, HostPort, Subject, Versioned};
 
-use super::driver::{Outcome, Pace, Reconcile, error_for};
 use super::flows::TranslationChanged;
+use super::reconciler::{Outcome, Pace, Reconcile, error_for};
 use crate::Netlink;
 use crate::firewall::forward::changes::FilterWatcher;
 use crate::firewall::forward::ip_forwarding::{self, EnabledBy};
 use crate::firewall::forward::{self, ForwardError, Forwarding, routers};
 use crate::firewall::nftables::{self, Synced, TableWriter};
 
-/// The part of the driver that maintains weft's rules in the host's packet filter.
+/// The part of the reconciler that maintains weft's rules in the host's packet filter.
 pub(super) struct Filter {
     netlink: Netlink,
     changes: FilterWatcher,

@@ -12,7 +12,7 @@ use weft_api::Cidr;
 use weft_rules::{HostFlows, Report, Tracker, Versioned};
 
 use super::Context;
-use super::driver::{Outcome, Pace, Reconcile, Reports};
+use super::reconciler::{Outcome, Pace, Reconcile, Reports};
 use crate::Netlink;
 use crate::firewall::nftables::conntrack::{self, SweepError, Usage};
 use crate::system::neighbour_limits;
@@ -33,7 +33,7 @@ const FLOW_COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// translated.
 pub(super) type TranslationChanged = Arc<Notify>;
 
-/// The part of the driver that sweeps and counts the host's tracked flows.
+/// The part of the reconciler that sweeps and counts the host's tracked flows.
 pub(super) struct Flows {
     netlink: Netlink,
     reports: Reports,

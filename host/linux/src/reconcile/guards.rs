@@ -8,10 +8,10 @@ use weft_rules::policy::PUBLISHED_TABLE;
 use weft_rules::tables::fence;
 use weft_rules::{Fence, PublishedRules, Versioned};
 
-use super::driver::{Outcome, Pace, Reconcile};
+use super::reconciler::{Outcome, Pace, Reconcile};
 use crate::firewall::nftables::TableWriter;
 
-/// The part of the driver that writes one such table, and restores it after another program has changed it.
+/// The part of the reconciler that writes one such table, and restores it after another program has changed it.
 pub(super) struct GuardTable<T> {
     writer: TableWriter,
     build: fn(&T) -> Option<Table>,

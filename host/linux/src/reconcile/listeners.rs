@@ -9,7 +9,7 @@ use weft_api::service::{Port, Protocol};
 use weft_rules::service::{self, Precedence, Publishing, Sockets, is_in_use};
 use weft_rules::{Subject, Versioned};
 
-use super::driver::{Outcome, Pace, Reconcile, error_for};
+use super::reconciler::{Outcome, Pace, Reconcile, error_for};
 use crate::container::inside::own_listeners;
 use crate::firewall::nftables;
 
@@ -20,7 +20,7 @@ const PORT_CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval at which they are read while a program has the first right to a published port.
 pub(super) const SPARED_PORT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The part of the driver that checks published ports against the host's listening sockets.
+/// The part of the reconciler that checks published ports against the host's listening sockets.
 pub(super) struct Listeners {
     /// The file in which [`SparedPrograms`] keeps its decisions.
     pub(super) precedence_file: PathBuf,

@@ -6,13 +6,12 @@
 //!                  └─▶ filter, four tables,  gateways, flows, checks   all of them ──▶ Report
 //! ```
 //!
-//! Each part implements `Reconcile`, and one loop in `driver` runs it. Each has a thread of its own, because the kernel
-//! carries out a netlink request before the call returns: a large table must not delay a gateway's address, which
-//! expires within seconds, nor the daemon.
+//! Each part implements `Reconcile`, and one loop in `reconciler` runs it. Each has a thread of its own, because the
+//! kernel carries out a netlink request before the call returns: a large table must not delay a gateway's address,
+//! which expires within seconds, nor the daemon.
 
 mod backoff;
 mod containers;
-mod driver;
 mod fast_datapath;
 mod filter;
 mod flows;
@@ -23,6 +22,7 @@ mod links;
 mod listeners;
 mod macs;
 mod ranges;
+mod reconciler;
 mod refused;
 mod rules;
 mod tables;
@@ -56,7 +56,6 @@ use crate::switch::bridge::BridgeError;
 use crate::system::executor;
 use crate::{Netlink, NetlinkError};
 use containers::{Containers, Notice};
-use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
 use filter::Filter;
 use flows::{Flows, TranslationChanged};
@@ -68,10 +67,11 @@ use listeners::Listeners;
 pub use listeners::PRECEDENCE_FILE;
 use macs::{FdbQueue, Macs};
 use ranges::Ranges;
+use reconciler::{Reconcile, Reports, drive};
 use rules::Rules;
 use tables::HostTable;
 
-/// The settings of the kernel driver, which are fixed while the router runs.
+/// The settings of the reconciler, which are fixed while the router runs.
 #[derive(Debug, Clone)]
 pub struct KernelConfig {
     /// The links of the default network.
@@ -108,14 +108,14 @@ impl KernelConfig {
     }
 }
 
-/// The result of [`Kernel::start`]: the running driver, and the host's state at the start.
+/// The result of [`Kernel::start`]: the running reconciler, and the host's state at the start.
 #[derive(Debug)]
 pub struct Started {
-    /// The handle to the running driver.
+    /// The handle to the running reconciler.
     pub kernel: Kernel,
     /// The default network's TAP.
     pub tap: Arc<Tap>,
-    /// The driver's reports. Its parts block while the channel is full.
+    /// The reconciler's reports. Its parts block while the channel is full.
     pub reports: mpsc::Receiver<Report>,
     /// The host's ends of containers' interfaces; `None` if they cannot be listed.
     pub ports: Option<BTreeSet<String>>,
@@ -123,7 +123,7 @@ pub struct Started {
     pub addresses: Vec<Cidr>,
 }
 
-/// An error from bringing a network's links up, or from starting the driver.
+/// An error from bringing a network's links up, or from starting the reconciler.
 #[derive(Debug, Error)]
 pub enum StartError {
     /// The kernel refused a netlink request.
@@ -154,8 +154,8 @@ type Taps = BTreeMap<NetworkKey, Arc<Tap>>;
 /// A function that sends one part its share of the desired state, if that has a new version.
 type Feed = Box<dyn Fn(&Desired) + Send + Sync>;
 
-/// The driver that applies the desired state to the kernel. Dropping it stops its threads and leaves the kernel as it
-/// is.
+/// The reconciler that applies the desired state to the kernel. Dropping it stops its threads and leaves the kernel as
+/// it is.
 pub struct Kernel {
     config: Arc<KernelConfig>,
     netlink: Netlink,
@@ -176,9 +176,9 @@ impl std::fmt::Debug for Kernel {
 }
 
 impl Kernel {
-    /// Starts the driver, and brings the default network's bridge and TAP up. A part changes nothing until its desired
-    /// state has a version above 0; repairs and placements start with the first version of the links. A predecessor's
-    /// TAPs are `inherited`, and can be used at once.
+    /// Starts the reconciler, and brings the default network's bridge and TAP up. A part changes nothing until its
+    /// desired state has a version above 0; repairs and placements start with the first version of the links. A
+    /// predecessor's TAPs are `inherited`, and can be used at once.
     ///
     /// # Errors
     /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
@@ -394,16 +394,16 @@ impl Kernel {
         self.taps.borrow().clone()
     }
 
-    /// Returns a netlink socket that is served by the runtime on which the driver was started.
+    /// Returns a netlink socket that is served by the runtime on which the reconciler was started.
     pub fn netlink(&self) -> Netlink {
         self.netlink.clone()
     }
 
-    /// Stops the driver and leaves the kernel as it is, for the next run. Waits for the parts to finish, so that no
+    /// Stops the reconciler and leaves the kernel as it is, for the next run. Waits for the parts to finish, so that no
     /// firewall tool writes a rule after that run, or `weft reset`, has started.
     pub async fn stop(&mut self) {
         self.feeds.clear();
-        if timeout(DRIVER_STOP_TIMEOUT, self.running.closed()).await.is_err() {
+        if timeout(STOP_TIMEOUT, self.running.closed()).await.is_err() {
             warn!("the kernel or a firewall tool is slow: a change of links or rules may be unfinished");
         }
     }
@@ -421,7 +421,8 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
     }
 }
 
-/// Removes the tables that the driver creates on the host. The VXLANs must be gone, since their guard is among them.
+/// Removes the tables that the reconciler creates on the host. The VXLANs must be gone, since their guard is among
+/// them.
 ///
 /// # Errors
 /// The kernel refuses; the remaining tables stay.
@@ -429,7 +430,7 @@ pub fn remove_tables() -> Result<(), nftables::Error> {
     HOST_TABLES.into_iter().chain(docker_bridges::TABLES).try_for_each(nftables::delete_table)
 }
 
-/// Removes the routes and routing rules that the driver creates on the host.
+/// Removes the routes and routing rules that the reconciler creates on the host.
 ///
 /// # Errors
 /// The kernel refuses.
@@ -454,7 +455,7 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
     });
 }
 
-/// The driver's tables on the host, except the interlock, which the kernel removes when the router exits.
+/// The reconciler's tables on the host, except the interlock, which the kernel removes when the router exits.
 const HOST_TABLES: [TableId; 9] = [
     FENCE,
     vxlan_guard::TABLE,
@@ -469,7 +470,7 @@ const HOST_TABLES: [TableId; 9] = [
 /// The maximum number of reports that wait to be read.
 const REPORT_QUEUE_CAPACITY: usize = 256;
 /// The time that a stopping router waits for the parts: less than its successor waits for the lock.
-const DRIVER_STOP_TIMEOUT: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use weft_api::Cidr;
 use weft_rules::Versioned;
 
 use super::Context;
-use super::driver::{Outcome, Pace, Reconcile};
+use super::reconciler::{Outcome, Pace, Reconcile};
 use crate::switch::overlap::overlapping_routes;
 
 /// The interval between two checks while no route overlaps.
@@ -19,7 +19,7 @@ const OVERLAP_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// The time in which weft joins a new bridge of Docker's, whose route looks foreign until then.
 const JOINING_TIME: Duration = Duration::from_secs(5);
 
-/// The part of the driver that checks weft's address ranges against the host's routes.
+/// The part of the reconciler that checks weft's address ranges against the host's routes.
 pub(super) struct Ranges {
     context: Context,
     /// The time from which each present overlap counts; `None` before the first check, whose findings count at once

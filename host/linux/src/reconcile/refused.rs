@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_rules::{ReconcileFault, Subject};
 
-use super::driver::error_for;
+use super::reconciler::error_for;
 use super::rules::Rules;
 use crate::firewall::nftables;
 

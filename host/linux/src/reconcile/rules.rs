@@ -1,4 +1,4 @@
-//! The interface through which the driver treats the tables of policies, services and gateways alike.
+//! The interface through which the reconciler treats the tables of policies, services and gateways alike.
 
 use std::sync::Arc;
 

@@ -11,15 +11,15 @@ use weft_rules::nft::Table;
 use weft_rules::tables::interlock;
 use weft_rules::{Versioned, policy, service};
 
-use super::driver::{Outcome, Pace, Reconcile};
 use super::flows::TranslationChanged;
 use super::host_timeout::{self, restore_host_timeout};
 use super::listeners::{SPARED_PORT_CHECK_INTERVAL, SparedPrograms};
+use super::reconciler::{Outcome, Pace, Reconcile};
 use super::refused::RefusedObjects;
 use super::rules::Rules;
 use crate::firewall::nftables::{self, Synced, TableWriter};
 
-/// The part of the driver that maintains one nftables table of the host.
+/// The part of the reconciler that maintains one nftables table of the host.
 pub(super) struct HostTable<R: Rules> {
     builder: R::Builder,
     /// The table that was built last; `None` if there should be none.

@@ -1,4 +1,4 @@
-//! Finds the bridges of Docker that the router has joined, by the leg that it plugs into them last.
+//! Finds the bridges of Docker that the router has joined, by the bridge veth that it plugs into them last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ pub async fn joined(netlink: &Netlink) -> Result<BTreeSet<String>, NetlinkError>
     Ok(joined.map(|link| name_of(link).to_owned()).collect())
 }
 
-/// Returns the network of each bridge of Docker that has the router's leg, by the bridge's index.
+/// Returns the network of each bridge of Docker that has the router's bridge veth, by the bridge's index.
 pub(crate) fn joined_bridges(links: &[&LinkMessage]) -> BTreeMap<u32, NetworkKey> {
     let veths = links.iter().filter(|link| is_kind(link, &InfoKind::Veth));
     let mut bridges: BTreeMap<_, _> =

@@ -1,4 +1,4 @@
-//! The driver's state for one container interface, and the work that a visit to its namespace does.
+//! The reconciler's state for one container interface, and the work that a visit to its namespace does.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -77,7 +77,7 @@ pub(super) struct Visit {
     pub(super) other_links: bool,
 }
 
-/// The driver's state for one container interface.
+/// The reconciler's state for one container interface.
 pub(super) struct Container {
     pub(super) port: Port,
     pub(super) location: Option<Location>,

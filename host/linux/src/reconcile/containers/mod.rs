@@ -28,8 +28,8 @@ use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_rules::{self as desired, OtherLink, Ports, ReconcileFault, Report, Subject, Tracker, Versioned};
 use weft_wire::{MacAddr, Network};
 
-use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::links::Switches;
+use super::reconciler::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::{Context, KernelConfig};
 use crate::Netlink;
 use crate::container::gateway_routes::Routes;
@@ -47,7 +47,7 @@ use multicast::{Membership, Multicast};
 use services::{ServiceTable, ServiceTables};
 use startups::Startups;
 
-/// The part of the driver that maintains containers' interfaces, routes and tables of services.
+/// The part of the reconciler that maintains containers' interfaces, routes and tables of services.
 pub(super) struct Containers {
     config: Arc<KernelConfig>,
     netlink: Netlink,

@@ -13,7 +13,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use tokio::time::Instant;
 use tracing::debug;
 use weft_rules::nft::Value;
-use weft_rules::tables::docker_bridges::leg;
+use weft_rules::tables::docker_bridges::bridge_veth;
 use weft_rules::tables::floods;
 use weft_rules::tables::interlock::RESOLVER_PREFIX;
 use weft_rules::{ReconcileFault, Report, Subject};
@@ -146,7 +146,7 @@ impl Containers {
         for switch in switches.values() {
             let bridge = self.cache.links().find(|link| name_of(link) == switch.bridge.name)?;
             let docker = switch.docker.as_ref().map(|docker| docker.index);
-            let leg = leg(&switch.bridge.name);
+            let veth = bridge_veth(&switch.bridge.name);
             let mut ports = self
                 .cache
                 .links()
@@ -158,7 +158,7 @@ impl Containers {
             if !ports.all(|name| {
                 self.containers.contains_key(name)
                     || name == switch.tap
-                    || leg.iter().any(|end| end == name)
+                    || veth.iter().any(|end| end == name)
                     || name == switch.vxlan
                     || name.starts_with(RESOLVER_PREFIX)
             }) {

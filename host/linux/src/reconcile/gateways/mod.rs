@@ -33,8 +33,8 @@ use weft_rules::{GatewayFault, GatewayInstance, GatewayStatus, Report, Versioned
 use weft_wire::resolution::announcement;
 
 use super::Context;
-use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::flows::TranslationChanged;
+use super::reconciler::{Outcome, Pace, Reconcile, Reports};
 use crate::firewall::forward::ip_forwarding;
 use crate::firewall::nftables;
 use crate::net::addresses::MAIN_TABLE;
@@ -50,7 +50,7 @@ use uplink::{GATEWAY_ADDRESS_LIFETIME, HostRoutes, Uplink};
 /// An address that expires unless it is renewed, with the name of its link.
 type TemporaryAddress = (String, Cidr);
 
-/// The part of the driver that maintains the addresses, routes and routing rules of gateways.
+/// The part of the reconciler that maintains the addresses, routes and routing rules of gateways.
 pub(super) struct Gateways {
     netlink: Netlink,
     reports: Reports,

@@ -1,14 +1,14 @@
 //! Joins the bridges of Docker that carry weft's networks: see [`weft_rules::tables::docker_bridges`].
 //!
-//! Invariant: the TAP is on Docker's bridge only behind the tables, and the leg comes last. So the plugin knows by the
-//! leg that containers may start. Docker's bridge itself is never changed.
+//! Invariant: the TAP is on Docker's bridge only behind the tables, and the bridge veth comes last. So the plugin knows
+//! by the bridge veth that containers may start. Docker's bridge itself is never changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags};
 use weft_rules::nft::Table;
-use weft_rules::tables::docker_bridges::{JoinedBridge, TABLES, leg, tables};
+use weft_rules::tables::docker_bridges::{JoinedBridge, TABLES, bridge_veth, tables};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::Switch;
@@ -80,13 +80,13 @@ pub(super) async fn find(
 }
 
 impl Switch {
-    /// Moves the TAP to a bridge of Docker's, or back to weft's own, and creates or repairs the leg.
+    /// Moves the TAP to a bridge of Docker's, or back to weft's own, and creates or repairs the bridge veth.
     pub(super) async fn join_docker(
         &mut self,
         netlink: &Netlink,
         docker: Option<DockerLink>,
     ) -> Result<(), NetlinkError> {
-        let [own_end, docker_end] = leg(&self.bridge.name);
+        let [own_end, docker_end] = bridge_veth(&self.bridge.name);
         if self.docker != docker {
             self.docker = docker;
             self.resets += 1;

@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
-use weft_rules::tables::docker_bridges::{leg, vxlan_beside};
+use weft_rules::tables::docker_bridges::{bridge_veth, vxlan_beside};
 use weft_rules::{self as desired, LinkNames, ReconcileFault, Report, Subject, Versioned};
 use weft_wire::NetworkKey;
 
-use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
+use super::reconciler::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::{Context, KernelConfig, StartError, Taps, publish};
 use crate::sockets::tap::{Tap, TapError};
 use crate::switch::bridge::{self, BridgeConfig};
@@ -119,7 +119,7 @@ impl Switch {
     }
 }
 
-/// The part of the driver that maintains bridges, TAPs and the host's addresses on them.
+/// The part of the reconciler that maintains bridges, TAPs and the host's addresses on them.
 pub(super) struct Links {
     config: Arc<KernelConfig>,
     netlink: Netlink,
@@ -258,8 +258,8 @@ impl Links {
 
     /// Deletes a network's TAP and bridge if weft created them, even if containers are attached.
     async fn remove(&mut self, switch: &Switch) {
-        let [leg, _] = leg(&switch.bridge.name);
-        for link in [&leg, &switch.tap, &switch.bridge.name] {
+        let [veth, _] = bridge_veth(&switch.bridge.name);
+        for link in [&veth, &switch.tap, &switch.bridge.name] {
             if let Err(error) = ownership::remove(&self.netlink, link).await {
                 let message = format!("the link {link} is no longer needed, but cannot be removed: {error}");
                 self.removal_errors.insert(link.clone(), message);

@@ -25,7 +25,7 @@ use crate::net::link_local;
 use crate::net::links::{group_for_bridge, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
-use crate::reconcile::driver::error_for;
+use crate::reconcile::reconciler::error_for;
 use crate::switch::bridge::{BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port};
 use crate::switch::bridge_link;
 use crate::{Netlink, NetlinkError};

@@ -18,9 +18,9 @@ use weft_rules::{Placement, Report, Versioned};
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::Context;
-use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::fast_datapath::{INHERITED_VXLAN_LIFETIME, Vxlans};
 use super::links::{Switch, Switches};
+use super::reconciler::{Outcome, Pace, Reconcile, Reports};
 use crate::switch::fdb::{self, EntryKind};
 use crate::{Netlink, NetlinkError};
 use vxlan_entries::VxlanEntries;
@@ -30,7 +30,7 @@ type Key = (NetworkKey, MacAddr);
 /// A peer's host and VXLAN port.
 type Destination = (Ipv4Addr, u16);
 
-/// The queue of placements, lookups and probes that the peer has requested and the driver has yet to carry out.
+/// The queue of placements, lookups and probes that the peer has requested and the reconciler has yet to carry out.
 #[derive(Debug, Default)]
 pub(super) struct FdbQueue {
     pending: Mutex<Pending>,
@@ -71,8 +71,8 @@ impl FdbQueue {
     }
 }
 
-/// The part of the driver that maintains the entries for remote MACs. Its desired state is the set of networks that are
-/// up.
+/// The part of the reconciler that maintains the entries for remote MACs. Its desired state is the set of networks that
+/// are up.
 pub(super) struct Macs {
     netlink: Netlink,
     reports: Reports,

@@ -47,7 +47,7 @@ fn flushed_forward_rules_are_restored() {
             filter_bridged_frames();
             let host = filtering_host().await;
             for _ in 0..2 {
-                // The filter is first created, and then flushed, while the driver runs.
+                // The filter is first created, and then flushed, while the reconciler runs.
                 sh(&format!("{tool} -P FORWARD DROP; {tool} -F FORWARD"));
                 let restored = async {
                     while !sh(&format!("{tool} -S FORWARD")).contains("--comment weft") {

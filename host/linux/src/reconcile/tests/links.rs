@@ -160,7 +160,7 @@ fn repairs_leave_foreign_addresses_and_ports_alone() {
         assert!(addresses.contains(&theirs), "{addresses:?}");
         let port = netlink.link("theirs").await.unwrap();
         assert_eq!(link_group_of(&port), 0);
-        // Nothing is repaired after the driver has stopped.
+        // Nothing is repaired after the reconciler has stopped.
         drop(host);
         sleep(QUIET_PERIOD).await;
         netlink.del_link(BRIDGE).await.unwrap();

@@ -1,4 +1,4 @@
-//! Tests of the driver as a whole, each test in a network namespace of its own.
+//! Tests of the reconciler as a whole, each test in a network namespace of its own.
 
 mod containers;
 mod fast_datapath;
@@ -24,7 +24,7 @@ const CONTAINER_PORT: &str = "weftpl1";
 const REMOTE_MAC: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
 const AT_ROUTER: Placement = Placement::Router { is_pinned: false, may_adopt: true };
 
-/// A driver, with the peer's side played by the test.
+/// A reconciler, with the peer's side played by the test.
 struct Host {
     kernel: Kernel,
     tap: Option<std::sync::Arc<Tap>>,
@@ -35,7 +35,7 @@ struct Host {
 }
 
 impl Host {
-    /// Starts a driver, and waits until it maintains its links.
+    /// Starts a reconciler, and waits until it maintains its links.
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let config = KernelConfig {
@@ -147,8 +147,8 @@ fn sh(line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A stand-in for a container: a network namespace with a process in it, by which the driver finds it. The process is
-/// killed on drop.
+/// A stand-in for a container: a network namespace with a process in it, by which the reconciler finds it. The process
+/// is killed on drop.
 struct Guest {
     ns: NetNs,
     process: Child,

@@ -4,8 +4,8 @@ use weft_rules::nft::{Chain, Family, Field, Rule, Table};
 use weft_rules::{Subject, Versioned};
 
 use super::*;
-use crate::reconcile::driver::Reconcile;
 use crate::reconcile::flows::TranslationChanged;
+use crate::reconcile::reconciler::Reconcile;
 
 /// Test rules whose objects are a chain's name and the number of matches in its one rule. The kernel accepts at most
 /// 64.

@@ -16,7 +16,7 @@ const MAX_NEIGHBOURS: usize = 8;
 
 impl Fleet {
     /// Remembers the present neighbours, or seeks the last ones.
-    pub(crate) fn keep_company(&mut self, mesh: &mut Mesh, now: Now) {
+    pub(crate) fn update_last_neighbours(&mut self, mesh: &mut Mesh, now: Now) {
         let us = mesh.name();
         let port = mesh.info().port;
         let own = Vec::from_iter(mesh.info().interface_addresses.iter().map(|ip| SocketAddr::new(*ip, port)));

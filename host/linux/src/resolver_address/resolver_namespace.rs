@@ -1,10 +1,10 @@
-//! Stations, which make the resolver a host of its own. A station is a network namespace with one link, which leads to
-//! a bridge or to the host.
+//! The resolver's network namespaces, which make it a host of its own. Each has one link, which leads to a bridge or to
+//! the host.
 //!
 //! ```text
 //!   containers ───── bridge ───── weftdns1 ══ eth0: 169.254.67.83 ── sockets
 //!   host and forwarded clients ── weftdns0 ══ eth0: 169.254.67.83 ── sockets
-//!                         host's namespace ↑↑ station's namespace
+//!                         host's namespace ↑↑ resolver's namespace
 //! ```
 //! So the host's firewall, DNS servers, addresses and routes do not interfere, and two networks may share a subnet,
 //! since each has its own namespace. Settings inherited from the host (`rp_filter`, `arp_ignore`, `arp_filter`) are
@@ -13,8 +13,8 @@
 //! A namespace has no name and lives as long as the sockets in it, and its link with it: a router that dies
 //! leaves nothing behind.
 //!
-//! Invariant: a station's frames never leave the host. Its port is isolated, like the router's, and its MAC is pinned
-//! on the bridge.
+//! Invariant: a resolver namespace's frames never leave the host. Its port is isolated, like the router's, and its MAC
+//! is pinned on the bridge.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -30,9 +30,9 @@ use crate::switch::bridge::{is_port, set_router_port};
 use crate::switch::fdb::fdb_pin;
 use crate::{Netlink, NetlinkError};
 
-/// The clients that a station serves, which decides where its link leads.
+/// The clients that a resolver namespace serves, which decides where its link leads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StationSide {
+pub enum NamespaceSide {
     /// The host, and the clients whose packets it forwards, such as containers on Docker's own bridge.
     Host,
     /// The containers on the bridge of this name.
@@ -41,16 +41,16 @@ pub enum StationSide {
 
 /// A network namespace for the resolver's sockets, represented by the host's end of its link.
 #[derive(Debug)]
-pub struct Station {
-    side: StationSide,
+pub struct ResolverNamespace {
+    side: NamespaceSide,
     addr: Ipv4Addr,
     link: String,
     index: u32,
 }
 
-/// The reason why a station could not be created.
+/// The reason why a resolver namespace could not be created.
 #[derive(Debug, Error)]
-pub enum StationError {
+pub enum ResolverNamespaceError {
     /// A network namespace could not be created or opened.
     #[error("cannot create a network namespace: {0}")]
     Namespace(#[source] io::Error),
@@ -62,26 +62,26 @@ pub enum StationError {
     Netlink(#[from] NetlinkError),
 }
 
-/// Returns whether this process may create stations, which it tests by creating a namespace.
+/// Returns whether this process may create resolver namespaces, which it tests by creating one.
 pub fn is_possible() -> bool {
     NetNs::create().is_ok()
 }
 
-impl Station {
-    /// Creates a station with this address and MAC. `listen` runs inside it and opens its sockets; the station
-    /// disappears when the last of them is closed. Call this in the host's network namespace.
+impl ResolverNamespace {
+    /// Creates a resolver namespace with this address and MAC. `listen` runs inside it and opens its sockets; the
+    /// namespace disappears when the last of them is closed. Call this in the host's network namespace.
     ///
     /// # Errors
-    /// [`StationError`]; nothing is left behind in that case.
+    /// [`ResolverNamespaceError`]; nothing is left behind in that case.
     pub async fn open<T: Send + 'static>(
-        side: StationSide,
+        side: NamespaceSide,
         addr: Ipv4Addr,
         mac: MacAddr,
         listen: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<(Self, T), StationError> {
-        let host_ns = NetNs::current().map_err(StationError::Namespace)?;
-        let station_ns = NetNs::create().map_err(StationError::Namespace)?;
-        with_netlink(&station_ns, async move |host, inside| {
+    ) -> Result<(Self, T), ResolverNamespaceError> {
+        let host_ns = NetNs::current().map_err(ResolverNamespaceError::Namespace)?;
+        let resolver_ns = NetNs::create().map_err(ResolverNamespaceError::Namespace)?;
+        with_netlink(&resolver_ns, async move |host, inside| {
             let link = unused_link_name(&host).await?;
             inside.add_veth(INNER_END, &link).await?;
             inside.set_mac(INNER_END, mac).await?;
@@ -89,8 +89,8 @@ impl Station {
             inside.set_ns(&link, &host_ns).await?;
             host.disable_ipv6_address_generation(&link).await?;
             match &side {
-                StationSide::Host => connect_to_host(&host, &link, &inside, addr, mac).await?,
-                StationSide::Bridge(bridge) => connect_to_bridge(&host, &link, &inside, bridge, mac).await?,
+                NamespaceSide::Host => connect_to_host(&host, &link, &inside, addr, mac).await?,
+                NamespaceSide::Bridge(bridge) => connect_to_bridge(&host, &link, &inside, bridge, mac).await?,
             }
             host.set_up(&link).await?;
 
@@ -101,7 +101,7 @@ impl Station {
             inside.add_route(everywhere, None, INNER_END).await?;
 
             let sockets = listen();
-            if side == StationSide::Host {
+            if side == NamespaceSide::Host {
                 host.add_route(Cidr::of(addr.into(), 32), None, &link).await?;
             } else {
                 wait_until_forwarding(&host, &link).await;
@@ -109,26 +109,26 @@ impl Station {
                 inside.announce(INNER_END, mac).await?;
             }
             let index = host.link_index(&link).await?;
-            let station = Self { side, addr, link, index };
-            Ok((station, sockets))
+            let namespace = Self { side, addr, link, index };
+            Ok((namespace, sockets))
         })
         .await?
     }
 
-    /// Takes over the station behind `link`, whose sockets the previous router has handed over. If the sockets are not
-    /// wanted, or the station's MTU differs from its bridge's, deletes the link to make room for a new station and
-    /// returns `None`.
+    /// Takes over the namespace behind `link`, whose sockets the previous router has handed over. If the sockets are
+    /// not wanted, or the namespace's MTU differs from its bridge's, deletes the link to make room for a new namespace
+    /// and returns `None`.
     pub async fn inherit(
         netlink: &Netlink,
         link: &str,
-        side: StationSide,
+        side: NamespaceSide,
         addr: Ipv4Addr,
         are_wanted: bool,
     ) -> Option<Self> {
         let host_end = netlink.link(link).await.ok()?;
         let mtu_matches = match &side {
-            StationSide::Host => true,
-            StationSide::Bridge(bridge) => {
+            NamespaceSide::Host => true,
+            NamespaceSide::Bridge(bridge) => {
                 netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&host_end))
             }
         };
@@ -140,12 +140,12 @@ impl Station {
         Some(Self { side, addr, link: link.to_owned(), index: host_end.header.index })
     }
 
-    /// Returns the name of the host's end of the station's link.
+    /// Returns the name of the host's end of the namespace's link.
     pub fn link(&self) -> &str {
         &self.link
     }
 
-    /// Returns whether clients can still reach the station, judging by the host's end of its link and the host's
+    /// Returns whether clients can still reach the namespace, judging by the host's end of its link and the host's
     /// routes.
     pub async fn is_reachable(&self, netlink: &Netlink) -> bool {
         let Ok(link) = netlink.link(&self.link).await else {
@@ -156,16 +156,16 @@ impl Station {
             return false;
         }
         match &self.side {
-            StationSide::Host => source_towards(self.addr).is_ok_and(|source| source == host_end_address(self.addr)),
-            StationSide::Bridge(bridge) => {
+            NamespaceSide::Host => source_towards(self.addr).is_ok_and(|source| source == host_end_address(self.addr)),
+            NamespaceSide::Bridge(bridge) => {
                 netlink.link_index(bridge).await.is_ok_and(|bridge_index| is_port(&link, bridge_index, false))
             }
         }
     }
 }
 
-/// Connects a station to the host. Both ends of the link get the same MAC and do not use ARP, so each end accepts
-/// whatever the other sends, to any address.
+/// Connects a resolver namespace to the host. Both ends of the link get the same MAC and do not use ARP, so each end
+/// accepts whatever the other sends, to any address.
 async fn connect_to_host(
     host: &Netlink,
     link: &str,
@@ -181,8 +181,8 @@ async fn connect_to_host(
     host.add_address(link, Cidr::of(host_end_address(addr).into(), 32)).await
 }
 
-/// Connects a station to a bridge. The link gets the bridge's MTU, since a longer frame would not reach the other
-/// ports.
+/// Connects a resolver namespace to a bridge. The link gets the bridge's MTU, since a longer frame would not reach the
+/// other ports.
 async fn connect_to_bridge(
     host: &Netlink,
     link: &str,
@@ -216,17 +216,17 @@ fn source_towards(addr: Ipv4Addr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Returns the address for the host's end of the link to a station at `addr`. That end needs one because the host may
-/// have no other IPv4 address.
+/// Returns the address for the host's end of the link to a resolver namespace at `addr`. That end needs one because the
+/// host may have no other IPv4 address.
 fn host_end_address(addr: Ipv4Addr) -> Ipv4Addr {
     let usual = Ipv4Addr::new(169, 254, 67, 82);
     let fallback = Ipv4Addr::new(169, 254, 67, 84);
     if addr == usual { fallback } else { usual }
 }
 
-/// The name of the host's end of a station's link, to which a number is appended.
+/// The name of the host's end of a resolver namespace's link, to which a number is appended.
 const HOST_END_PREFIX: &str = "weftdns";
-/// The name of the link's end inside the station.
+/// The name of the link's end inside the namespace.
 const INNER_END: &str = "eth0";
 
 #[cfg(test)]
@@ -277,38 +277,38 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_station_is_reachable_until_its_bridge_port_is_changed_or_deleted() {
+    fn a_namespace_is_reachable_until_its_bridge_port_is_changed_or_deleted() {
         testing::in_namespace(async |netlink, _| {
             add_bridge_with_container(&netlink).await;
             netlink.add_route(Cidr::of(DNS.into(), 32), None, "ethwe").await.unwrap();
-            let side = StationSide::Bridge("weft".to_owned());
-            let (station, server) = Station::open(side, DNS, MAC, listen).await.unwrap();
+            let side = NamespaceSide::Bridge("weft".to_owned());
+            let (namespace, server) = ResolverNamespace::open(side, DNS, MAC, listen).await.unwrap();
             assert_round_trip(&server, &UdpSocket::bind((CONTAINER, 0)).unwrap());
-            assert_eq!(mtu_of(&netlink.link(&station.link).await.unwrap()), Some(1376));
-            assert!(station.is_reachable(&netlink).await);
+            assert_eq!(mtu_of(&netlink.link(&namespace.link).await.unwrap()), Some(1376));
+            assert!(namespace.is_reachable(&netlink).await);
             for (port_setting, cuts_off) in [("state 0", true), ("state 3", false), ("flood off", true)] {
-                let arguments = format!("link set dev {} {port_setting}", station.link);
+                let arguments = format!("link set dev {} {port_setting}", namespace.link);
                 let status = Command::new("bridge").args(arguments.split(' ')).status();
                 assert!(status.unwrap().success(), "{port_setting}");
-                assert_eq!(!station.is_reachable(&netlink).await, cuts_off, "{port_setting}");
+                assert_eq!(!namespace.is_reachable(&netlink).await, cuts_off, "{port_setting}");
             }
-            netlink.del_link(&station.link).await.unwrap();
-            assert!(!station.is_reachable(&netlink).await);
+            netlink.del_link(&namespace.link).await.unwrap();
+            assert!(!namespace.is_reachable(&netlink).await);
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_host_without_any_address_reaches_its_station_until_the_route_is_gone() {
+    fn a_host_without_any_address_reaches_its_namespace_until_the_route_is_gone() {
         testing::in_namespace(async |netlink, _| {
-            let (station, server) = Station::open(StationSide::Host, DNS, MAC, listen).await.unwrap();
+            let (namespace, server) = ResolverNamespace::open(NamespaceSide::Host, DNS, MAC, listen).await.unwrap();
             let client = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
             assert_round_trip(&server, &client);
-            assert!(station.is_reachable(&netlink).await);
+            assert!(namespace.is_reachable(&netlink).await);
             for route in netlink.list_routes(254).await.unwrap() {
                 netlink.del_route(route).await.unwrap();
             }
-            assert!(!station.is_reachable(&netlink).await);
+            assert!(!namespace.is_reachable(&netlink).await);
         });
     }
 }

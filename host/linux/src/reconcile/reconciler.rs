@@ -1,4 +1,4 @@
-//! The loop that runs one part of the driver: all waiting, debouncing, retrying, logging and reporting.
+//! The loop that runs one part of the reconciler: all waiting, debouncing, retrying, logging and reporting.
 //!
 //! ```text
 //!   a new version ───────────────────────┐
@@ -215,7 +215,7 @@ mod tests {
         let (specs, watched) = watch::channel(Versioned::<Option<&str>>::default());
         let at = |second| sleep_until(start + Duration::from_secs(second));
         let events = async {
-            // Moved in here, so that the driver stops when the events end.
+            // Moved in here, so that the reconciler stops when the events end.
             let specs = specs;
             at(5).await;
             specs.send_modify(|spec| spec.set(None));

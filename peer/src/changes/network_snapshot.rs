@@ -20,7 +20,7 @@ use crate::{Object, Peer};
 
 /// The network as it is, or as it would be after a change.
 #[derive(Debug)]
-pub struct Situation {
+pub struct NetworkSnapshot {
     pub(super) policies: Vec<Arc<Policy>>,
     pub(super) kubernetes_policies: Vec<Arc<Policy>>,
     pub(super) services: Vec<Arc<Service>>,
@@ -47,11 +47,11 @@ pub struct Situation {
 
 impl Peer {
     /// Takes a copy of the network as it is.
-    pub fn situation(&self) -> Situation {
-        self.situation_after(&[])
+    pub fn network_snapshot(&self) -> NetworkSnapshot {
+        self.snapshot_after(&[])
     }
 
-    pub(super) fn situation_after(&self, edits: &[Edit]) -> Situation {
+    pub(super) fn snapshot_after(&self, edits: &[Edit]) -> NetworkSnapshot {
         let us = self.mesh.name();
         let services: Vec<Arc<Service>> = self.objects.all_after(edits);
         let outside_names: Vec<Arc<OutsideName>> = self.objects.all_after(edits);
@@ -65,7 +65,7 @@ impl Peer {
         });
         let containers = self.containers.local().map(|container| (us, container)).chain(self.containers.remote());
         let out_of_scope = self.containers.scoping.outside.iter();
-        Situation {
+        NetworkSnapshot {
             policies: self.objects.all_after(edits),
             kubernetes_policies: self.cluster.policies().iter().map(|entry| entry.policy.clone()).collect(),
             declared_services,
@@ -88,7 +88,7 @@ impl Peer {
     }
 }
 
-impl Situation {
+impl NetworkSnapshot {
     /// Returns all that admins have set up, by title.
     pub(super) fn manifests(&self) -> BTreeMap<String, Manifest> {
         let mut all = Vec::from_iter(self.policies.iter().map(|policy| Manifest::Policy(Policy::clone(policy))));
