@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::bail;
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::project::Claim;
 use weft_api::report::Reach;
 use weft_api::service::{Port, ServiceStatus};
@@ -24,7 +24,7 @@ const MAX_LISTED_DOWN_HOSTS: usize = 4;
 #[derive(Debug)]
 pub(crate) struct Names {
     pub(crate) report: Report,
-    pub(crate) containers: Vec<Container>,
+    pub(crate) containers: Vec<DirectoryContainer>,
     /// The hosts that are Kubernetes nodes.
     pub(crate) nodes: BTreeSet<PeerName>,
     pub(crate) services: Vec<ServiceStatus>,
@@ -182,7 +182,7 @@ impl Names {
     }
 
     /// Returns the container with this address, preferring one whose host is up.
-    pub(crate) fn container_at(&self, address: IpAddr) -> Option<&Container> {
+    pub(crate) fn container_at(&self, address: IpAddr) -> Option<&DirectoryContainer> {
         self.containers
             .iter()
             .filter(|container| container.addresses.contains(&address))
@@ -285,7 +285,7 @@ impl Names {
 /// Returns the network namespace of a running container of this host, named in the syntax of `weft attach`.
 pub(crate) async fn engine_namespace(text: &str) -> Option<NetNs> {
     let target: Target = text.parse().ok()?;
-    weft_attach::Container::find(&target).await.ok()?.ns
+    weft_attach::AttachableContainer::find(&target).await.ok()?.ns
 }
 
 /// Returns the error message for a container without an address.

@@ -321,7 +321,7 @@ mod tests {
     use weft_wire::PeerName;
 
     use super::*;
-    use crate::Record;
+    use crate::NameRecord;
 
     #[test]
     fn lookup_ignores_case_and_the_reply_keeps_the_clients_spelling() {
@@ -748,7 +748,8 @@ mod tests {
             table.add_own(name("fifty"), "c", [10, 32, 2, n].into()).unwrap();
         }
         let origin = PeerName::from_bytes([9; 6]);
-        let theirs = Record { name: name("web"), container: "d".into(), origin, addr: "10.32.0.2".parse().unwrap() };
+        let theirs =
+            NameRecord { name: name("web"), container: "d".into(), origin, addr: "10.32.0.2".parse().unwrap() };
         table.set(theirs).unwrap();
         let view = View { table: &table, domain: &domain(), ttl: 1, client: None };
         answer(query, transport, &view, is_elsewhere, &mut ChaCha20Rng::seed_from_u64(seed))

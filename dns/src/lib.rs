@@ -27,4 +27,4 @@ pub use client::{Client, Clients, Outside};
 pub use fixed::{FixedName, FixedNames, ProjectService};
 pub use name::{Domain, Name, NameError, ParseDomainError, SyntaxError};
 pub use query::Transport;
-pub use table::{AddError, Filter, NameTable, Record, SetError};
+pub use table::{AddError, Filter, NameRecord, NameTable, SetError};

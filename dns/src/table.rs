@@ -17,7 +17,7 @@ use crate::shards::Shards;
 
 /// A DNS record, which maps one name of one container to one address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Record {
+pub struct NameRecord {
     /// The DNS name of the container.
     pub name: Name,
     /// The container that owns the name; the record is removed with it.
@@ -40,7 +40,7 @@ pub struct Filter {
 }
 
 impl Filter {
-    fn matches(&self, record: &Record) -> bool {
+    fn matches(&self, record: &NameRecord) -> bool {
         self.container.as_ref().is_none_or(|container| *container == record.container)
             && self.name.as_ref().is_none_or(|name| *name == record.name)
             && self.addr.is_none_or(|addr| addr == record.addr)
@@ -102,11 +102,11 @@ pub struct NameTable {
     primary: Shards<IpAddr, Records>,
     counts: BTreeMap<PeerName, usize>,
     fixed: Arc<FixedNames>,
-    hidden: Arc<BTreeSet<Record>>,
+    hidden: Arc<BTreeSet<NameRecord>>,
 }
 
 /// Records in ascending order, each once.
-type Records = Vec<Arc<Record>>;
+type Records = Vec<Arc<NameRecord>>;
 
 /// The records of one name, and the number of records below it.
 ///
@@ -142,14 +142,14 @@ impl NameTable {
     }
 
     /// Leaves these records out of lookups and of [`Self::records`].
-    pub fn hide(&mut self, records: Arc<BTreeSet<Record>>) {
+    pub fn hide(&mut self, records: Arc<BTreeSet<NameRecord>>) {
         self.hidden = records;
     }
 
     /// Adds a local record. Returns it if it is new, so that it can be published. It is primary unless
     /// its address has a primary local record.
-    pub fn add_own(&mut self, name: Name, container: &str, addr: IpAddr) -> Result<Option<Record>, AddError> {
-        let record = Record { name, container: container.to_owned(), origin: self.us, addr };
+    pub fn add_own(&mut self, name: Name, container: &str, addr: IpAddr) -> Result<Option<NameRecord>, AddError> {
+        let record = NameRecord { name, container: container.to_owned(), origin: self.us, addr };
         let has_primary = self.primary.find(&addr).into_iter().flatten().any(|other| other.origin == self.us);
         match self.insert(record.clone()) {
             Ok(false) => Ok(None),
@@ -162,7 +162,7 @@ impl NameTable {
     }
 
     /// Sets whether a record is the primary one of its address at its origin. Returns whether that changed anything.
-    pub fn set_primary(&mut self, record: &Record, is_primary: bool) -> bool {
+    pub fn set_primary(&mut self, record: &NameRecord, is_primary: bool) -> bool {
         if self.is_primary(record) == is_primary || !self.contains(record) {
             return false;
         }
@@ -178,20 +178,20 @@ impl NameTable {
     }
 
     /// Returns whether a record's name comes first in a reverse lookup.
-    pub fn is_primary(&self, record: &Record) -> bool {
+    pub fn is_primary(&self, record: &NameRecord) -> bool {
         let primary = self.primary.find(&record.addr);
         primary.is_some_and(|records| search(records, record).is_ok())
     }
 
     /// Returns the local records, the primary ones first. Adding them in this order makes the same ones primary again.
-    pub fn own_primary_first(&self) -> impl Iterator<Item = &Record> {
+    pub fn own_primary_first(&self) -> impl Iterator<Item = &NameRecord> {
         let (primary, others): (Vec<_>, Vec<_>) = self.own().partition(|record| self.is_primary(record));
         primary.into_iter().chain(others)
     }
 
     /// Removes the matching local records, and returns them so that they can be withdrawn.
-    pub fn remove_own(&mut self, filter: &Filter) -> Vec<Record> {
-        let is_unwanted = |record: &Record| record.origin == self.us && filter.matches(record);
+    pub fn remove_own(&mut self, filter: &Filter) -> Vec<NameRecord> {
+        let is_unwanted = |record: &NameRecord| record.origin == self.us && filter.matches(record);
         let found = match filter.addr {
             // Each detach names an address, and must not search the whole table.
             Some(addr) => {
@@ -204,7 +204,7 @@ impl NameTable {
     }
 
     /// Stores a record that another peer published. Returns `false` if it was already known.
-    pub fn set(&mut self, record: Record) -> Result<bool, SetError> {
+    pub fn set(&mut self, record: NameRecord) -> Result<bool, SetError> {
         let name = record.name.clone();
         let origin = record.origin;
         if origin == self.us {
@@ -216,7 +216,7 @@ impl NameTable {
     /// Removes a record that another peer withdrew. Returns `false` if it was not known. Local records are never
     /// removed.
     pub fn unset(&mut self, origin: PeerName, name: &Name, container: &str, addr: IpAddr) -> bool {
-        let record = Record { name: name.clone(), container: container.to_owned(), origin, addr };
+        let record = NameRecord { name: name.clone(), container: container.to_owned(), origin, addr };
         origin != self.us && self.remove(&record)
     }
 
@@ -230,25 +230,25 @@ impl NameTable {
     }
 
     /// Returns the records that these peers have published, the primary ones first.
-    pub fn of_origins(&self, origins: &BTreeSet<PeerName>) -> Vec<&Record> {
+    pub fn of_origins(&self, origins: &BTreeSet<PeerName>) -> Vec<&NameRecord> {
         let mut records = self.records_where(|record| origins.contains(&record.origin) && !record.name.is_unlisted());
         records.sort_by_key(|record| !self.is_primary(record));
         records
     }
 
     /// Returns every record that is neither hidden nor unlisted, sorted by name.
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
+    pub fn records(&self) -> impl Iterator<Item = &NameRecord> {
         self.records_where(|record| !self.hidden.contains(record) && !record.name.is_unlisted()).into_iter()
     }
 
     /// Returns the records of one name that are not hidden.
-    pub fn records_of(&self, name: &Name) -> impl Iterator<Item = &Record> + use<'_> {
+    pub fn records_of(&self, name: &Name) -> impl Iterator<Item = &NameRecord> + use<'_> {
         let records = self.names.find(name).into_iter().flat_map(|entry| &entry.records);
         records.map(Arc::as_ref).filter(|record| !self.hidden.contains(record))
     }
 
     /// Returns the records of the names under a name, in no particular order.
-    pub fn records_under(&self, parent: &Name) -> impl Iterator<Item = &Record> {
+    pub fn records_under(&self, parent: &Name) -> impl Iterator<Item = &NameRecord> {
         let suffix = format!(".{parent}");
         // Searching the whole table is worthwhile only if the parent exists.
         let candidates = if self.exists(parent) { Some(self.unordered()) } else { None };
@@ -261,7 +261,7 @@ impl NameTable {
     }
 
     /// Returns the local peer's records, sorted by name.
-    pub fn own(&self) -> impl Iterator<Item = &Record> {
+    pub fn own(&self) -> impl Iterator<Item = &NameRecord> {
         self.records_where(|record| record.origin == self.us).into_iter()
     }
 
@@ -308,31 +308,31 @@ impl NameTable {
             || self.records_of(name).next().is_some()
     }
 
-    fn records_where(&self, wanted: impl Fn(&Record) -> bool) -> Vec<&Record> {
-        let mut found: Vec<&Record> = self.unordered().filter(|record| wanted(record)).collect();
+    fn records_where(&self, wanted: impl Fn(&NameRecord) -> bool) -> Vec<&NameRecord> {
+        let mut found: Vec<&NameRecord> = self.unordered().filter(|record| wanted(record)).collect();
         found.sort_unstable();
         found
     }
 
     /// Returns every record, hidden or not, in no particular order.
-    pub fn unordered(&self) -> impl Iterator<Item = &Record> {
+    pub fn unordered(&self) -> impl Iterator<Item = &NameRecord> {
         let records = self.names.values().flat_map(|entry| &entry.records);
         records.map(Arc::as_ref)
     }
 
-    fn remove_all(&mut self, records: Vec<Record>) -> Vec<Record> {
+    fn remove_all(&mut self, records: Vec<NameRecord>) -> Vec<NameRecord> {
         for record in &records {
             self.remove(record);
         }
         records
     }
 
-    fn contains(&self, record: &Record) -> bool {
+    fn contains(&self, record: &NameRecord) -> bool {
         let entry = self.names.find(&record.name);
         entry.is_some_and(|entry| search(&entry.records, record).is_ok())
     }
 
-    fn insert(&mut self, record: Record) -> Result<bool, Full> {
+    fn insert(&mut self, record: NameRecord) -> Result<bool, Full> {
         if self.contains(&record) {
             return Ok(false);
         }
@@ -360,7 +360,7 @@ impl NameTable {
         Ok(true)
     }
 
-    fn remove(&mut self, record: &Record) -> bool {
+    fn remove(&mut self, record: &NameRecord) -> bool {
         if !self.contains(record) {
             return false;
         }
@@ -405,7 +405,7 @@ impl NameTable {
             assert_eq!(self.names.find(&parent).map(|entry| entry.under), Some(count));
         }
         assert!(self.addresses.values().all(|records| !records.is_empty()));
-        let mut by_address: Vec<&Record> = self.addresses.values().flatten().map(|record| &**record).collect();
+        let mut by_address: Vec<&NameRecord> = self.addresses.values().flatten().map(|record| &**record).collect();
         by_address.sort_unstable();
         assert!(by_address.into_iter().eq(self.records()));
     }
@@ -420,17 +420,17 @@ impl Entry {
 /// The origin has reached its record limit.
 struct Full;
 
-fn search(records: &Records, record: &Record) -> Result<usize, usize> {
+fn search(records: &Records, record: &NameRecord) -> Result<usize, usize> {
     records.binary_search_by(|other| (**other).cmp(record))
 }
 
-fn insert_sorted(records: &mut Records, record: &Arc<Record>) {
+fn insert_sorted(records: &mut Records, record: &Arc<NameRecord>) {
     if let Err(at) = search(records, record) {
         records.insert(at, record.clone());
     }
 }
 
-fn remove_sorted(records: &mut Records, record: &Record) {
+fn remove_sorted(records: &mut Records, record: &NameRecord) {
     if let Ok(at) = search(records, record) {
         records.remove(at);
     }
@@ -444,7 +444,7 @@ fn in_order(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
 }
 
 /// Hashes a record's name, address and origin with FNV-1a, which all peers compute alike.
-fn hash(record: &Record) -> u64 {
+fn hash(record: &NameRecord) -> u64 {
     let text = format!("{} {} {}", record.name, record.addr, record.origin);
     text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
@@ -581,8 +581,8 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Step {
-        Set(Record),
-        Unset(Record),
+        Set(NameRecord),
+        Unset(NameRecord),
         Drop(PeerName),
         RemoveOwn(Filter),
     }
@@ -591,7 +591,7 @@ mod tests {
         #[test]
         fn the_name_table_agrees_with_a_plain_set_of_records(steps in prop::collection::vec(step(), 0..60)) {
             let mut table = NameTable::new(peer(0));
-            let mut model: BTreeSet<Record> = BTreeSet::new();
+            let mut model: BTreeSet<NameRecord> = BTreeSet::new();
             for step in steps {
                 match step {
                     Step::Set(r) if r.origin == peer(0) => {
@@ -635,8 +635,8 @@ mod tests {
         })
     }
 
-    fn record(text: &str, container: &str, origin: u8, last: u8) -> Record {
-        Record { name: name(text), container: container.into(), origin: peer(origin), addr: addr(last) }
+    fn record(text: &str, container: &str, origin: u8, last: u8) -> NameRecord {
+        NameRecord { name: name(text), container: container.into(), origin: peer(origin), addr: addr(last) }
     }
 
     fn name(text: &str) -> Name {

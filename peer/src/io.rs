@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::{Load, Problem};
 use weft_api::survey::Survey;
@@ -203,7 +203,7 @@ pub struct SurveyDetails {
     pub taken_ports: BTreeMap<String, Vec<String>>,
     /// The host's containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub containers: Option<Vec<Container>>,
+    pub containers: Option<Vec<DirectoryContainer>>,
     /// The result of inspecting one of the host's containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inspection: Option<Inspection>,

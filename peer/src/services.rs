@@ -14,7 +14,7 @@ use weft_gossip::{Entry, Kind, Topic};
 use weft_rules::HostPort;
 use weft_rules::gateway::Gateway;
 use weft_rules::manifest::OutsideName;
-use weft_rules::policy::{Container, Labels};
+use weft_rules::policy::{Labels, PolicyContainer};
 use weft_rules::service::{Publishing, Service};
 use weft_rules::{ByHost, ServiceRules};
 use weft_wire::{Network, PeerName};
@@ -49,7 +49,7 @@ pub(crate) struct Services {
     /// have.
     lost: BTreeMap<PeerName, Option<Instant>>,
     /// The containers that each unreachable host had, also after gossip has forgotten them.
-    pub(crate) last_containers: BTreeMap<PeerName, Arc<Vec<Arc<Container>>>>,
+    pub(crate) last_containers: BTreeMap<PeerName, Arc<Vec<Arc<PolicyContainer>>>>,
     /// The number of times that the backends of an unreachable host have expired.
     expired_hosts: u64,
     /// True if the host or a container may have a table of services.

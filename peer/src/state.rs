@@ -349,8 +349,8 @@ pub struct DisplacedPasswords {
     pub had_peer: bool,
 }
 
-impl From<&weft_dns::Record> for NameState {
-    fn from(record: &weft_dns::Record) -> Self {
+impl From<&weft_dns::NameRecord> for NameState {
+    fn from(record: &weft_dns::NameRecord) -> Self {
         Self { name: record.name.to_string(), container: record.container.clone(), addr: record.addr }
     }
 }

@@ -302,8 +302,8 @@ mod tests {
 
     use super::*;
     use crate::nft::protocol::{TCP, UDP};
-    use crate::policy::Container;
     use crate::policy::Labels;
+    use crate::policy::PolicyContainer;
     use crate::service::Publishing;
 
     /// Parses a UDP flow from `CLIENT ORIGINAL_DESTINATION SERVER TRANSLATED_SOURCE`.
@@ -350,7 +350,7 @@ mod tests {
         });
         let services = vec![Arc::new(Service::new(serde_json::from_value(service).unwrap()).unwrap())];
         let gateway = json!({ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.8/12", "address": "192.0.2.7" });
-        let containers = vec![Arc::new(Container {
+        let containers = vec![Arc::new(PolicyContainer {
             labels: Some(Labels::from([("app".to_owned(), "dns".to_owned())])),
             addresses: vec![[10, 32, 0, 1].into()],
             port: None,

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use weft_linux::system::sandbox::{CaughtSignal, Signals};
 
 use super::say;
-use super::state::{LabDir, Record};
+use super::state::{LabDir, LabRecord};
 
 /// A handle to the thread that watches for Ctrl-C, SIGTERM and terminal hangup.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ pub(crate) struct Interruption(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     happened: bool,
-    lab: Option<(LabDir, Record)>,
+    lab: Option<(LabDir, LabRecord)>,
 }
 
 /// The shell's exit status for Ctrl-C.
@@ -41,7 +41,7 @@ impl Interruption {
     }
 
     /// Registers the lab that an interruption takes down.
-    pub(crate) fn register_lab(&self, dir: &LabDir, record: &Record) {
+    pub(crate) fn register_lab(&self, dir: &LabDir, record: &LabRecord) {
         self.state().lab = Some((dir.clone(), record.clone()));
     }
 

@@ -14,13 +14,13 @@ use weft_linux::system::sandbox;
 use super::layout::{Layout, Node};
 use super::process;
 use super::spawn_node::OWN_EXECUTABLE;
-use super::state::{LabDir, LabName, Record};
+use super::state::{LabDir, LabName, LabRecord};
 
 /// A lab that is up.
 #[derive(Debug, Clone)]
 pub(crate) struct Lab {
     pub(crate) name: LabName,
-    pub(crate) record: Record,
+    pub(crate) record: LabRecord,
 }
 
 impl Lab {

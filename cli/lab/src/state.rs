@@ -68,7 +68,7 @@ impl FromStr for LabName {
 /// The record of a lab that is up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Record {
+pub(crate) struct LabRecord {
     format: u32,
     /// The kernel's boot id when the lab was started.
     boot: String,
@@ -79,7 +79,7 @@ pub(crate) struct Record {
     pub(crate) layout: Layout,
 }
 
-impl Record {
+impl LabRecord {
     /// Creates the record of a lab whose PID 1 is `pid`. Returns `None` if that process has already exited.
     pub(crate) fn of(pid: u32, layout: Layout) -> Option<Self> {
         let started = process::started(pid)?;
@@ -141,13 +141,13 @@ impl LabDir {
     ///
     /// # Errors
     /// If the record cannot be read, or is damaged.
-    pub(crate) fn running(&self) -> Result<Option<Record>> {
+    pub(crate) fn running(&self) -> Result<Option<LabRecord>> {
         let path = self.path.join(RECORD);
         let text = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             text => text.with_context(|| cannot("read", &path))?,
         };
-        let record: Record = serde_json::from_slice(&text).with_context(|| {
+        let record: LabRecord = serde_json::from_slice(&text).with_context(|| {
             format!(
                 "the record {} is damaged: remove the directory it is in, once no `weft lab` process runs",
                 path.display()
@@ -247,7 +247,7 @@ pub(crate) struct LockedDir {
 
 impl LockedDir {
     /// Saves the record of a lab that is starting.
-    pub(crate) fn save(&self, record: &Record) -> Result<()> {
+    pub(crate) fn save(&self, record: &LabRecord) -> Result<()> {
         let new = self.dir.path.join("lab.json.new");
         let path = self.dir.path.join(RECORD);
         files::replace(&path, &new, 0o666, Durability::Unsynced, |file| file.write_all(&serde_json::to_vec(record)?))
@@ -293,12 +293,12 @@ mod tests {
 
     #[test]
     fn a_record_matches_only_the_same_start_time_boot_and_format() {
-        let us = Record::of(std::process::id(), LAYOUT).unwrap();
+        let us = LabRecord::of(std::process::id(), LAYOUT).unwrap();
         assert!(us.is_running());
-        assert!(!Record { started: us.started + 1, ..us.clone() }.is_running());
-        assert!(!Record { boot: "another".to_owned(), ..us.clone() }.is_running());
-        assert!(!Record { format: FORMAT + 1, ..us }.is_running());
-        assert!(Record::of(u32::MAX, LAYOUT).is_none());
+        assert!(!LabRecord { started: us.started + 1, ..us.clone() }.is_running());
+        assert!(!LabRecord { boot: "another".to_owned(), ..us.clone() }.is_running());
+        assert!(!LabRecord { format: FORMAT + 1, ..us }.is_running());
+        assert!(LabRecord::of(u32::MAX, LAYOUT).is_none());
     }
 
     #[test]
@@ -307,7 +307,7 @@ mod tests {
         let dir = dir_in(folder.path());
         assert_eq!(dir.running().unwrap(), None);
         let locked = dir.lock().unwrap();
-        let us = Record::of(std::process::id(), LAYOUT).unwrap();
+        let us = LabRecord::of(std::process::id(), LAYOUT).unwrap();
         locked.save(&us).unwrap();
         assert_eq!(dir.running().unwrap(), Some(us));
         locked.remove().unwrap();
@@ -320,7 +320,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let dir = dir_in(folder.path());
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let record = Record::of(child.id(), LAYOUT).unwrap();
+        let record = LabRecord::of(child.id(), LAYOUT).unwrap();
         dir.lock().unwrap().save(&record).unwrap();
         assert_eq!(dir.running().unwrap(), Some(record.clone()));
         record.end().unwrap();

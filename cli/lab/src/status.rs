@@ -32,7 +32,7 @@ struct Host {
     name: String,
     address: String,
     router: Option<Router>,
-    containers: Vec<Container>,
+    containers: Vec<LabContainer>,
 }
 
 #[derive(Debug, Serialize)]
@@ -43,7 +43,7 @@ struct Router {
 }
 
 #[derive(Debug, Serialize)]
-struct Container {
+struct LabContainer {
     name: String,
     addresses: Vec<String>,
 }
@@ -80,12 +80,12 @@ fn router(report: &Report) -> Router {
     Router { peer: report.router.name.to_string(), established: established.count(), connections: connections.len() }
 }
 
-fn describe_container(container: Node, report: Option<&Report>) -> Container {
+fn describe_container(container: Node, report: Option<&Report>) -> LabContainer {
     let name = format!("{container}.{DOMAIN}.");
     let dns = report.and_then(|report| report.dns.as_ref());
     let entries = dns.iter().flat_map(|dns| &dns.entries);
     let ours = entries.filter(|entry| entry.name == name);
-    Container { name: container.to_string(), addresses: ours.map(|entry| entry.address.to_string()).collect() }
+    LabContainer { name: container.to_string(), addresses: ours.map(|entry| entry.address.to_string()).collect() }
 }
 
 fn describe(status: &Status) -> String {
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn the_status_shows_hosts_containers_and_cuts() {
         let router = Router { peer: "3a:01:02:03:04:05".to_owned(), established: 1, connections: 2 };
-        let container = |name: &str, addresses: &[&str]| Container {
+        let container = |name: &str, addresses: &[&str]| LabContainer {
             name: name.to_owned(),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };

@@ -20,7 +20,7 @@ use super::layout::{Layout, Node};
 use super::matrix::Matrix;
 use super::running::Lab;
 use super::spawn_node::SpawnedNode;
-use super::state::{LabDir, LabName, LockedDir, Record};
+use super::state::{LabDir, LabName, LabRecord, LockedDir};
 use super::{DOMAIN, say};
 
 /// The size of a lab, and the arguments with which its routers are launched.
@@ -214,10 +214,10 @@ fn spawn(
     locked: &LockedDir,
     layout: Layout,
     interruption: &Interruption,
-    started_record: &mut Option<Record>,
-) -> Result<(Record, ChildStdin)> {
+    started_record: &mut Option<LabRecord>,
+) -> Result<(LabRecord, ChildStdin)> {
     let mut spawned = SpawnedNode::spawn(Node::Lan, layout, Stdio::from(locked.new_log()?))?;
-    let record = Record::of(spawned.pid, layout).context("the lab exited right after it started")?;
+    let record = LabRecord::of(spawned.pid, layout).context("the lab exited right after it started")?;
     *started_record = Some(record.clone());
     interruption.register_lab(&locked.dir, &record);
     locked.save(&record)?;

@@ -15,8 +15,8 @@ use weft_attach::detach::detach;
 use weft_attach::docker_client::Docker;
 use weft_attach::expose::{self, Masquerade};
 use weft_attach::{
-    AddressSpec, AttachOptions, Container, ParseAddressError, ParseTargetError, Target, attach, ensure_ranges,
-    parse_bandwidth,
+    AddressSpec, AttachOptions, AttachableContainer, ParseAddressError, ParseTargetError, Target, attach,
+    ensure_ranges, parse_bandwidth,
 };
 use weft_docker::runtime::hosts;
 use weft_linux::Netlink;
@@ -236,13 +236,16 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult 
     let (addresses, target) = operands(args.operands)?;
     let client = caller.client.clone();
     let attaching = attach(&client, &target, &addresses, &options);
-    let attached =
-        match with_wait_notice(caller, async || Container::find(&target).await.map(|found| found.id).ok(), attaching)
-            .await
-        {
-            Ok(attached) => attached,
-            Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
-        };
+    let attached = match with_wait_notice(
+        caller,
+        async || AttachableContainer::find(&target).await.map(|found| found.id).ok(),
+        attaching,
+    )
+    .await
+    {
+        Ok(attached) => attached,
+        Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
+    };
     caller.print_notes(&attached.notes);
     if attached.has_changed_interface {
         caller.output.set_changed(true);

@@ -124,7 +124,7 @@ pub(super) async fn run(caller: &mut Caller, command: DnsCommand) -> CommandResu
 async fn list(caller: &mut Caller) -> CommandResult {
     /// One address of a name.
     #[derive(Serialize)]
-    struct Record {
+    struct ListedAddress {
         name: String,
         address: IpAddr,
         /// The host that has published the name; `None` for a service or an outside name.
@@ -133,11 +133,11 @@ async fn list(caller: &mut Caller) -> CommandResult {
     let report = caller.client.status().await?;
     let dns = report.dns.as_ref().context("DNS is switched off on this router (--no-dns)")?;
     let domain = format!(".{}", dns.domain);
-    let mut records: Vec<Record> = dns
+    let mut records: Vec<ListedAddress> = dns
         .entries
         .iter()
         .filter(|entry| Claim::parse(&entry.name, &dns.domain).is_none())
-        .map(|entry| Record {
+        .map(|entry| ListedAddress {
             name: entry.name.trim_end_matches(&domain).to_owned(),
             address: entry.address,
             host: Some(report.router.host_name(entry.origin)),
@@ -146,13 +146,17 @@ async fn list(caller: &mut Caller) -> CommandResult {
     let outside = outside_names(caller).await?;
     for OutsideName { name, addresses } in &outside {
         records.retain(|record| record.name != *name);
-        records.extend(addresses.iter().map(|address| Record { name: name.clone(), address: *address, host: None }));
+        records.extend(addresses.iter().map(|address| ListedAddress {
+            name: name.clone(),
+            address: *address,
+            host: None,
+        }));
     }
     for status in caller.client.services().await?.services {
         let service = status.service;
         // A service's name hides that of containers.
         records.retain(|record| record.name != service.name);
-        records.extend(service.addresses.iter().map(|cidr| Record {
+        records.extend(service.addresses.iter().map(|cidr| ListedAddress {
             name: service.name.clone(),
             address: cidr.addr(),
             host: None,

@@ -134,12 +134,12 @@ pub(super) struct Host {
     note: Option<String>,
     /// The host's roster record, if the roster lists the host.
     #[serde(flatten)]
-    record: Option<Record>,
+    record: Option<ShownRosterRecord>,
 }
 
 /// The fields of a host's roster record that `weft host list` shows.
 #[derive(Debug, Serialize)]
-struct Record {
+struct ShownRosterRecord {
     role: HostRole,
     holds_key: bool,
     invitation: Option<String>,
@@ -183,7 +183,7 @@ pub(super) async fn fastdp_networks(client: &weft_api::Client, host: PeerName) -
 /// Adds each host's roster record to its row, and adds a row for each host that only the roster lists.
 fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
     for listed in roster {
-        let record = Some(Record {
+        let record = Some(ShownRosterRecord {
             role: listed.role,
             holds_key: listed.holds_key,
             invitation: listed.invitation,

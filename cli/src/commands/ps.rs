@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use clap::Args;
 use serde::Serialize;
 use weft_api::compose::{ComposeService, State};
-use weft_api::directory::{Container, Containers};
+use weft_api::directory::{Containers, DirectoryContainer};
 use weft_api::{Cidr, ContainerId};
 use weft_attach::list::{ListTarget, list};
 use weft_terminal::caller::{Caller, CommandResult};
@@ -137,7 +137,7 @@ async fn list_all_hosts(caller: &mut Caller, targets: &[ListTarget]) -> CommandR
     caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(|container| row(container, &nodes))))
 }
 
-fn is_among(container: &Container, found: &Resolved<'_>) -> bool {
+fn is_among(container: &DirectoryContainer, found: &Resolved<'_>) -> bool {
     let has_any = |addresses: &[IpAddr]| addresses.iter().any(|addr| container.addresses.contains(addr));
     match found {
         Resolved::Addresses(addresses) => has_any(addresses),
@@ -157,7 +157,7 @@ struct LocalInterface<'a> {
     network: Option<&'a NetworkKey>,
     labels: Option<&'a BTreeMap<String, String>>,
     #[serde(skip)]
-    known: Option<&'a Container>,
+    known: Option<&'a DirectoryContainer>,
 }
 
 async fn list_this_host(caller: &mut Caller, targets: &[ListTarget]) -> CommandResult {
@@ -217,7 +217,7 @@ impl LocalInterface<'_> {
     }
 }
 
-fn row(container: &Container, nodes: &BTreeSet<PeerName>) -> Vec<String> {
+fn row(container: &DirectoryContainer, nodes: &BTreeSet<PeerName>) -> Vec<String> {
     let labels = container
         .labels
         .iter()

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::monitoring::ContainerTraffic;
 use weft_linux::container::inside::ports_by_namespace;
 use weft_linux::system::executor::block_on;
 
 /// Returns the totals of those containers whose ports exist. A container's first interface on weft also stands for
 /// those to other networks, such as Docker's gateway bridge.
-pub(crate) fn read(containers: &[Container]) -> Vec<ContainerTraffic> {
+pub(crate) fn read(containers: &[DirectoryContainer]) -> Vec<ContainerTraffic> {
     let table = std::fs::read("/proc/thread-self/net/dev").unwrap_or_default();
     let table = String::from_utf8_lossy(&table);
     let lines: BTreeMap<&str, &str> = table.lines().filter_map(|line| line.trim_start().split_once(':')).collect();

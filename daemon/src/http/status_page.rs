@@ -29,7 +29,7 @@ use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 use weft_api::compose::ComposeService;
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::gateway::Gateways;
 use weft_api::monitoring::{ContainerTraffic, Event};
 use weft_api::policy::{NAMESPACE_LABEL, Policies, Source};
@@ -75,7 +75,7 @@ pub(crate) async fn html_page() -> Response {
 pub(crate) struct Overview {
     #[serde(flatten)]
     report: Report,
-    containers: Vec<Container>,
+    containers: Vec<DirectoryContainer>,
     services: Vec<ServiceStatus>,
     #[serde(flatten)]
     gateways: Gateways,
@@ -113,7 +113,7 @@ impl Overview {
     /// and the labels that nothing selects by, since other programs keep secrets in labels.
     pub(crate) fn new(
         report: Report,
-        mut containers: Vec<Container>,
+        mut containers: Vec<DirectoryContainer>,
         mut services: Vec<ServiceStatus>,
         gateways: Gateways,
         policies: Policies,

@@ -9,17 +9,17 @@ use weft_linux::container::attach::inspect;
 
 use super::{AttachError, Attached, addresses_of, relabel};
 use crate::find::FindError;
-use crate::{Container, Target};
+use crate::{AttachableContainer, Target};
 
 /// The length of the shortest id prefix that is accepted as naming a container.
 const MIN_ID_PREFIX_LEN: usize = 8;
 
-/// Returns the CNI attachments of a target. `found` is the result of [`Container::find`] for it: attachments are
-/// matched by the addresses in its namespace or, if Docker does not know the target, by name or id.
+/// Returns the CNI attachments of a target. `found` is the result of [`AttachableContainer::find`] for it: attachments
+/// are matched by the addresses in its namespace or, if Docker does not know the target, by name or id.
 pub(super) async fn attachments_of(
     client: &Client,
     target: &Target,
-    found: &Result<Container, FindError>,
+    found: &Result<AttachableContainer, FindError>,
 ) -> Vec<Endpoint> {
     let Ok(all) = client.endpoints().await else {
         return Vec::new();
@@ -27,7 +27,7 @@ pub(super) async fn attachments_of(
     let mut attachments: Vec<Endpoint> =
         all.of(Owner::Cni).filter(|endpoint| !endpoint.addresses.is_empty()).cloned().collect();
     match (found, target) {
-        (Ok(Container { ns: Some(ns), .. }), _) if !attachments.is_empty() => {
+        (Ok(AttachableContainer { ns: Some(ns), .. }), _) if !attachments.is_empty() => {
             let links = inspect(ns, "").await.unwrap_or_default();
             let in_namespace: BTreeSet<Cidr> = links.iter().flat_map(addresses_of).collect();
             attachments.retain(|attachment| attachment.addresses.iter().any(|cidr| in_namespace.contains(cidr)));

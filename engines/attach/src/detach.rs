@@ -10,7 +10,7 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use crate::find::FindError;
 use crate::obtain::or_default;
-use crate::{AddressSpec, Container, IFNAME, Target, is_ifname};
+use crate::{AddressSpec, AttachableContainer, IFNAME, Target, is_ifname};
 
 /// Removes the given addresses from a container, or by default those in the default subnet. Returns the addresses
 /// removed, which may be none.
@@ -27,8 +27,8 @@ pub async fn detach(client: &Client, target: &Target, addresses: &[AddressSpec])
 }
 
 /// Finds the target's container. For a process that has exited, returns every recorded container with its PID.
-async fn find_containers(client: &Client, target: &Target) -> anyhow::Result<Vec<Container>> {
-    let (error, pid) = match (Container::find(target).await, target) {
+async fn find_containers(client: &Client, target: &Target) -> anyhow::Result<Vec<AttachableContainer>> {
+    let (error, pid) = match (AttachableContainer::find(target).await, target) {
         (Ok(container), _) => return Ok(vec![container]),
         (Err(error @ FindError::NoProcess(_)), Target::Pid(pid)) => (error, *pid),
         (Err(error), Target::Pid(_) | Target::NetNs(_) | Target::Docker(_)) => {
@@ -37,17 +37,17 @@ async fn find_containers(client: &Client, target: &Target) -> anyhow::Result<Vec
     };
     let endpoints = client.endpoints().await?.endpoints.into_iter();
     let mut ids: Vec<ContainerId> = endpoints.map(|endpoint| endpoint.id).collect();
-    ids.retain(|id| Container::is_of_pid(id, pid));
+    ids.retain(|id| AttachableContainer::is_of_pid(id, pid));
     if ids.is_empty() {
         return Err(error.into());
     }
-    Ok(ids.into_iter().map(|id| Container { id, ns: None, docker: None }).collect())
+    Ok(ids.into_iter().map(|id| AttachableContainer { id, ns: None, docker: None }).collect())
 }
 
 async fn detach_one(
     client: &Client,
     target: &Target,
-    container: &Container,
+    container: &AttachableContainer,
     addresses: &[AddressSpec],
     network: &Network,
 ) -> anyhow::Result<Vec<Cidr>> {

@@ -19,7 +19,7 @@ use crate::target::{Target, process_of};
 
 /// Anything that can be attached: a Docker container, a process or a network namespace.
 #[derive(Debug)]
-pub struct Container {
+pub struct AttachableContainer {
     /// The id under which the router records the container's addresses and names.
     pub id: ContainerId,
     /// The container's network namespace; `None` if the container is no longer running.
@@ -50,7 +50,7 @@ pub enum FindError {
     Id(#[from] ContainerIdError),
 }
 
-impl Container {
+impl AttachableContainer {
     /// Resolves a target. A Docker container or namespace path that is gone is returned without a namespace, so that
     /// its resources can still be freed.
     ///
@@ -101,14 +101,14 @@ fn is_missing(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-fn by_pid(pid: u32) -> Result<Container, FindError> {
+fn by_pid(pid: u32) -> Result<AttachableContainer, FindError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
     let start = start_time(&stat).ok_or(FindError::NoProcess(pid))?;
     let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open { target: format!("process {pid}"), source })?;
-    Ok(Container { id: Owner::Process.id(&format!("{pid}-{start}"))?, ns: Some(ns), docker: None })
+    Ok(AttachableContainer { id: Owner::Process.id(&format!("{pid}-{start}"))?, ns: Some(ns), docker: None })
 }
 
-fn by_path(path: &Path) -> Result<Container, FindError> {
+fn by_path(path: &Path) -> Result<AttachableContainer, FindError> {
     let path = with_canonical_dir(path);
     let id = Owner::Namespace.id(&path.display().to_string())?;
     let ns = match NetNs::open(&path) {
@@ -119,17 +119,17 @@ fn by_path(path: &Path) -> Result<Container, FindError> {
             return Err(FindError::Open { target, source });
         }
     };
-    Ok(Container { id, ns, docker: None })
+    Ok(AttachableContainer { id, ns, docker: None })
 }
 
 /// Finds a Docker container by its name or id.
-pub async fn by_docker(docker: &Docker, name: &str) -> Result<Container, FindError> {
+pub async fn by_docker(docker: &Docker, name: &str) -> Result<AttachableContainer, FindError> {
     let found = docker.inspect(name).await?;
     let ns = match found.pid {
         Some(pid) => Some(NetNs::of_pid(pid).map_err(|source| FindError::Open { target: name.to_owned(), source })?),
         None => None,
     };
-    Ok(Container { id: found.id, ns, docker: Some(found.names) })
+    Ok(AttachableContainer { id: found.id, ns, docker: Some(found.names) })
 }
 
 /// Resolves symbolic links in the path's directory, so that `/var/run` and `/run` give the same id. The last component
@@ -162,9 +162,9 @@ mod tests {
         let found = by_pid(own).unwrap();
         assert!(found.id.as_str().starts_with(&format!("pid-{own}-")));
         assert_eq!(by_pid(own).unwrap().id, found.id);
-        assert!(Container::is_of_pid(&found.id, own));
-        assert!(!Container::is_of_pid(&found.id, own + 1));
-        assert!(!Container::is_of_pid(&ContainerId::expose(), own));
+        assert!(AttachableContainer::is_of_pid(&found.id, own));
+        assert!(!AttachableContainer::is_of_pid(&found.id, own + 1));
+        assert!(!AttachableContainer::is_of_pid(&ContainerId::expose(), own));
     }
 
     #[test]
@@ -186,11 +186,11 @@ mod tests {
     #[tokio::test]
     async fn an_id_finds_its_process_but_not_a_later_one_with_the_same_pid() {
         let found = by_pid(std::process::id()).unwrap();
-        assert!(Container::of_id(&found.id, None).await.is_some());
+        assert!(AttachableContainer::of_id(&found.id, None).await.is_some());
         let earlier = format!("pid-{}-1", std::process::id());
         let earlier = ContainerId::new(earlier).unwrap();
-        assert!(Container::of_id(&earlier, None).await.is_none());
-        assert!(Container::of_id(&ContainerId::expose(), None).await.is_none());
+        assert!(AttachableContainer::of_id(&earlier, None).await.is_none());
+        assert!(AttachableContainer::of_id(&ContainerId::expose(), None).await.is_none());
     }
 
     #[test]

@@ -9,9 +9,9 @@
 //! ```
 //! Ctrl-C while addresses are waited for, which may be long, counts as a failure.
 //!
-//! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a [`Container`]. [`detach`],
-//! [`expose`], [`names`] and [`list`] are one command each. [`docker_client`] is here, below all engines, because any
-//! container may be named as Docker names it.
+//! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into an [`AttachableContainer`].
+//! [`detach`], [`expose`], [`names`] and [`list`] are one command each. [`docker_client`] is here, below all engines,
+//! because any container may be named as Docker names it.
 //!
 //! Invariant: a command that fails releases everything it acquired.
 #![forbid(unsafe_code)]
@@ -56,7 +56,7 @@ pub use attachment::{Attachment, InterfaceRequest, addresses_of};
 pub use bandwidth::parse_bandwidth;
 pub use docker_client::DockerNames;
 pub use error::AttachError;
-pub use find::Container;
+pub use find::AttachableContainer;
 pub use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
 pub use target::{ParseTargetError, Target};
@@ -118,7 +118,7 @@ pub async fn attach(
     addresses: &[AddressSpec],
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
-    let found = Container::find(target).await;
+    let found = AttachableContainer::find(target).await;
     let only_labels =
         AttachOptions { labels: options.labels.clone(), timeout: options.timeout, ..AttachOptions::default() };
     let is_docker_container = found.as_ref().is_ok_and(|found| found.docker.is_some());
@@ -170,7 +170,7 @@ pub async fn has_plugin_interface(ns: &NetNs) -> bool {
 pub async fn attach_found(
     client: &Client,
     target: &Target,
-    container: &Container,
+    container: &AttachableContainer,
     addresses: &[AddressSpec],
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
@@ -253,7 +253,7 @@ async fn label_plugin_container(
     Ok(Attached { addresses, names: Vec::new(), notes: Vec::new(), has_changed_interface: false })
 }
 
-fn wanted_names(container: &Container, options: &AttachOptions, network: &Network) -> Names {
+fn wanted_names(container: &AttachableContainer, options: &AttachOptions, network: &Network) -> Names {
     if !options.interface.dns {
         return Names::Unchanged;
     }
@@ -306,7 +306,7 @@ fn restart_settings(addresses: &[Cidr], options: &AttachOptions) -> restart::Att
 }
 
 /// Returns the container's network namespace, or an error if it is not running or shares the host's namespace.
-fn container_namespace<'a>(target: &Target, found: &'a Container) -> Result<&'a NetNs, AttachError> {
+fn container_namespace<'a>(target: &Target, found: &'a AttachableContainer) -> Result<&'a NetNs, AttachError> {
     let ns = found.ns.as_ref().ok_or_else(|| match target {
         Target::NetNs(path) => AttachError::NoNamespace(path.clone()),
         Target::Docker(_) | Target::Pid(_) => AttachError::NotRunning(target.clone()),

@@ -12,7 +12,7 @@ use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
 use crate::docker_client::{Docker, DockerError};
-use crate::{Container, IFNAME, ParseTargetError, Target, addresses_of, by_cni};
+use crate::{AttachableContainer, IFNAME, ParseTargetError, Target, addresses_of, by_cni};
 
 /// A container's or the host's interface on the network, as `weft ps` lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub async fn list(client: &Client, which: &[ListTarget]) -> anyhow::Result<Vec<L
             }
             ListTarget::Container(target) => target,
         };
-        let found = Container::find(target).await;
+        let found = AttachableContainer::find(target).await;
         let name = target.to_string();
         let attachments = by_cni::attachments_of(client, target, &found).await;
         if attachments.is_empty() {
@@ -71,7 +71,7 @@ pub async fn list(client: &Client, which: &[ListTarget]) -> anyhow::Result<Vec<L
         }
 
         let mut own = match &found {
-            Ok(Container { ns: Some(ns), .. }) => interfaces(&name, ns).await?,
+            Ok(AttachableContainer { ns: Some(ns), .. }) => interfaces(&name, ns).await?,
             Ok(_) | Err(_) => Vec::new(),
         };
         for recorded in attachments.iter().filter_map(attached_by_cni) {
@@ -113,7 +113,7 @@ async fn list_containers(
     let mut listed = Vec::new();
     for id in ids {
         // An id whose container has stopped meanwhile, or that is no container's, has nothing to show.
-        if let Some(Container { ns: Some(ns), .. }) = Container::of_id(&id, docker).await {
+        if let Some(AttachableContainer { ns: Some(ns), .. }) = AttachableContainer::of_id(&id, docker).await {
             listed.extend(interfaces(id.short(), &ns).await?);
         }
     }

@@ -10,7 +10,7 @@ use weft_api::{Client, ContainerId};
 
 use crate::calls::{add_name, remove_names};
 use crate::docker_client::project_service;
-use crate::{Container, DockerNames, Target};
+use crate::{AttachableContainer, DockerNames, Target};
 
 /// Returns a Docker container's fully qualified names, without duplicates: its name, host name and aliases, and the
 /// names within its Compose project. A host name in another domain is excluded.
@@ -147,7 +147,7 @@ pub async fn add_before_docker_name(client: &Client, args: &NameArgs) -> anyhow:
 
 /// Returns the records by which a container's Docker name is the first name of one of the addresses in `args`.
 async fn primary_docker_names(client: &Client, args: &NameArgs) -> anyhow::Result<Vec<AddName>> {
-    let Some(Container { id, ns: Some(_), docker: Some(docker) }) = find(args).await? else {
+    let Some(AttachableContainer { id, ns: Some(_), docker: Some(docker) }) = find(args).await? else {
         return Ok(Vec::new());
     };
     let records = client.endpoints().await?;
@@ -180,9 +180,9 @@ pub async fn remove(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     Ok(removed)
 }
 
-async fn find(args: &NameArgs) -> anyhow::Result<Option<Container>> {
+async fn find(args: &NameArgs) -> anyhow::Result<Option<AttachableContainer>> {
     match &args.container {
-        Some(target) => Ok(Some(Container::find(target).await?)),
+        Some(target) => Ok(Some(AttachableContainer::find(target).await?)),
         None => Ok(None),
     }
 }
@@ -250,7 +250,7 @@ mod tests {
         let args = NameArgs { container: Some(us.clone()), ..outside(&[], Some("us")) };
         let error = add(&router.client, &args).await.unwrap_err();
         assert!(error.to_string().contains("holds no address"), "{error}");
-        let id = Container::find(&us).await.unwrap().id;
+        let id = AttachableContainer::find(&us).await.unwrap().id;
         router.state().held.insert(id, vec![cidr("10.32.0.9/16")]);
         assert_eq!(add(&router.client, &args).await.unwrap(), 1);
         assert_eq!(router.names(), [("us".to_owned(), [10, 32, 0, 9].into())]);

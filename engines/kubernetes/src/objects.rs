@@ -145,15 +145,15 @@ struct PodAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct PodSpec {
-    containers: Vec<Container>,
+    containers: Vec<PodContainer>,
     /// The init containers, some of which keep running as sidecars.
-    init_containers: Vec<Container>,
+    init_containers: Vec<PodContainer>,
     host_network: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
-struct Container {
+struct PodContainer {
     ports: Vec<Port>,
 }
 

@@ -14,7 +14,7 @@ use crate::endpoint::Owner;
 #[non_exhaustive]
 pub struct Containers {
     /// The containers, sorted by name.
-    pub containers: Vec<Container>,
+    pub containers: Vec<DirectoryContainer>,
     /// The hosts that are nodes of a Kubernetes cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub nodes: BTreeSet<PeerName>,
@@ -22,14 +22,14 @@ pub struct Containers {
 
 impl Containers {
     /// Combines a list of containers with the hosts that are nodes.
-    pub fn new(containers: Vec<Container>, nodes: BTreeSet<PeerName>) -> Self {
+    pub fn new(containers: Vec<DirectoryContainer>, nodes: BTreeSet<PeerName>) -> Self {
         Self { containers, nodes }
     }
 }
 
 /// A container on one network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Container {
+pub struct DirectoryContainer {
     /// The container's first name, or its short id if it has no name.
     pub name: String,
     /// All names of the container, without the domain.
@@ -53,7 +53,7 @@ pub struct Container {
     pub port: Option<String>,
 }
 
-impl Container {
+impl DirectoryContainer {
     /// Returns `NAMESPACE/NAME` if the container is a pod: the CNI plugin has attached it on one of these `nodes`, and
     /// its first name is `NAME.NAMESPACE`.
     pub fn pod(&self, nodes: &BTreeSet<PeerName>) -> Option<String> {

@@ -15,7 +15,7 @@ pub const SOCKET: &str = "discovery/docker.sock";
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct Container {
+pub struct DiscoveryContainer {
     /// Docker's id.
     pub id: String,
     /// The name, with Docker's leading slash.
@@ -57,7 +57,7 @@ pub struct Local {
     pub has_dead_socket: bool,
 }
 
-impl Container {
+impl DiscoveryContainer {
     /// Returns the id of the container whose network namespace this one uses, if it does.
     pub fn owner(&self) -> Option<&str> {
         self.network_mode.strip_prefix("container:")
@@ -69,7 +69,7 @@ impl Container {
 #[non_exhaustive]
 pub struct Report {
     /// The containers that are new or have changed, and `None` for those that have ended, by id.
-    pub changes: BTreeMap<String, Option<Container>>,
+    pub changes: BTreeMap<String, Option<DiscoveryContainer>>,
     /// True if there are no other containers.
     pub is_complete: bool,
 }
@@ -81,7 +81,7 @@ pub struct Listing {
     /// A number that changes with the list.
     pub version: u64,
     /// The containers of all hosts. One on another host with a scope has the namespaces whose clients may see it.
-    pub containers: Vec<(Container, Option<Vec<String>>)>,
+    pub containers: Vec<(DiscoveryContainer, Option<Vec<String>>)>,
     /// The namespace of the local containers that name none.
     pub default_namespace: String,
 }

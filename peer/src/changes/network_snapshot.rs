@@ -9,7 +9,7 @@ use weft_dns::{Domain, NameTable};
 use weft_gossip::Kind;
 use weft_rules::gateway::{Gateway, rank};
 use weft_rules::manifest::{Manifest, OutsideName};
-use weft_rules::policy::{Container, Labels, Namespaces, Outside, Policy, Verdicts, compile};
+use weft_rules::policy::{Labels, Namespaces, Outside, Policy, PolicyContainer, Verdicts, compile};
 use weft_rules::service::Service;
 use weft_wire::PeerName;
 
@@ -36,7 +36,7 @@ pub struct NetworkSnapshot {
     /// The scopes of hosts, each with the host's name in a manifest; an ephemeral host has none.
     pub(super) scopes: BTreeMap<PeerName, (Scope, Option<String>)>,
     /// The containers of all hosts. A change alters only their labels, and keeps their order.
-    pub(super) containers: Vec<(PeerName, Arc<Container>)>,
+    pub(super) containers: Vec<(PeerName, Arc<PolicyContainer>)>,
     /// The namespaces of the containers that are outside their hosts' scopes, whose other labels are not known.
     pub(super) out_of_scope: BTreeMap<IpAddr, String>,
     pub(super) names: NameTable,

@@ -10,7 +10,7 @@ use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_api::survey::Survey;
 use weft_gossip::Kind;
 use weft_rules::gateway::Gateway;
-use weft_rules::policy::{Container, Namespaces, Policy};
+use weft_rules::policy::{Namespaces, Policy, PolicyContainer};
 use weft_rules::service::Service;
 use weft_wire::PeerName;
 
@@ -34,7 +34,7 @@ pub struct UsageCounter {
 }
 
 /// A container, and the host that has it.
-type HostedContainer = (PeerName, Arc<Container>);
+type HostedContainer = (PeerName, Arc<PolicyContainer>);
 
 /// All that decides which objects apply to a given container.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -114,7 +114,7 @@ impl Criteria {
         let labelled: Vec<_> = containers
             .iter()
             .filter_map(|(host, container)| {
-                let Container { labels, addresses, .. } = &**container;
+                let PolicyContainer { labels, addresses, .. } = &**container;
                 Some((*addresses.first()?, labels.as_ref()?, addresses, host))
             })
             .collect();
@@ -218,7 +218,8 @@ mod tests {
     fn container(host: u8, app: usize, is_healthy: bool) -> HostedContainer {
         let labels = [("app", APPS[app]), (HEALTH_LABEL, if is_healthy { HEALTHY } else { "starting" })];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
-        let container = Container { labels: Some(labels.into()), addresses: vec![[10, 32, 0, 1].into()], port: None };
+        let container =
+            PolicyContainer { labels: Some(labels.into()), addresses: vec![[10, 32, 0, 1].into()], port: None };
         (PeerName::from_hash([host; 6]), Arc::new(container))
     }
 

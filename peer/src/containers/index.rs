@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_api::service::NAME_LABEL;
-use weft_rules::policy::{Container, ContainerList};
+use weft_rules::policy::{ContainerList, PolicyContainer};
 use weft_wire::PeerName;
 
 use super::Containers;
 
 /// The containers of one host.
-type HostList = Arc<Vec<Arc<Container>>>;
+type HostList = Arc<Vec<Arc<PolicyContainer>>>;
 
 /// The containers with scopes applied, as of the last [`Containers::rebuild`].
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Index {
     pub(super) local: HostList,
     remote: BTreeMap<PeerName, HostList>,
     /// The remote containers that declare a service.
-    declarers: BTreeMap<PeerName, Vec<Arc<Container>>>,
+    declarers: BTreeMap<PeerName, Vec<Arc<PolicyContainer>>>,
     /// The hosts whose containers have changed since.
     pub(super) outdated: BTreeSet<PeerName>,
 }
@@ -40,7 +40,7 @@ impl Containers {
     }
 
     /// Returns the containers of this host with some further entries, and those of all other hosts.
-    pub(crate) fn all_with(&self, further: Vec<Arc<Container>>) -> ContainerList {
+    pub(crate) fn all_with(&self, further: Vec<Arc<PolicyContainer>>) -> ContainerList {
         ContainerList::new([self.index.local.clone(), Arc::new(further)].into_iter().chain(self.lists_of(|_| true)))
     }
 
@@ -54,7 +54,7 @@ impl Containers {
         self.index.remote.keys().copied()
     }
 
-    pub(super) fn remote_declarers(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
+    pub(super) fn remote_declarers(&self) -> impl Iterator<Item = (PeerName, &Arc<PolicyContainer>)> {
         self.index.declarers.iter().flat_map(|(host, list)| list.iter().map(|container| (*host, container)))
     }
 

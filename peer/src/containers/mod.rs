@@ -34,7 +34,7 @@ use weft_dns::{Client, Clients, Domain, Name, Outside};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_rules::OtherLink;
 use weft_rules::gateway::Gateway;
-use weft_rules::policy::{Container, Labels};
+use weft_rules::policy::{Labels, PolicyContainer};
 use weft_wire::PeerName;
 
 use self::compose_services::ComposeServices;
@@ -68,15 +68,15 @@ pub(crate) struct Containers {
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// The containers of this host by id, with one entry for each interface.
-    local: BTreeMap<String, Vec<Arc<Container>>>,
+    local: BTreeMap<String, Vec<Arc<PolicyContainer>>>,
     /// The containers of other hosts as those publish them, by host and id.
-    remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
+    remote: Counted<BTreeMap<(PeerName, String), Arc<PolicyContainer>>>,
     index: Index,
     pub(crate) scoping: Scoping,
     /// The addresses that have changed hands since the quarantines were last updated.
     pub(crate) turnover: Turnover,
     /// The reduced versions of the remote containers whose labels or addresses are limited by scopes.
-    restricted: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
+    restricted: Counted<BTreeMap<(PeerName, String), Arc<PolicyContainer>>>,
     /// The local containers that declare a service whose name is refused to this host because of its scope.
     refused_declarers: BTreeSet<String>,
     /// The local containers that have to be rebuilt for a reason other than their records.
@@ -159,7 +159,7 @@ impl Containers {
     /// Sets or removes a container that another peer publishes.
     pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
         let new = entry.map(|ContainerEntry { labels, addresses }| {
-            Arc::new(Container { labels: Some(labels), addresses, port: None })
+            Arc::new(PolicyContainer { labels: Some(labels), addresses, port: None })
         });
         let old = match &new {
             Some(new) => self.remote.insert((peer, id), new.clone()),
@@ -327,7 +327,7 @@ impl Containers {
     }
 
     /// Builds the container that selectors see for an interface, with the labels that describe its other paths.
-    fn build(&self, interface: &Interface) -> Container {
+    fn build(&self, interface: &Interface) -> PolicyContainer {
         let mut labels = self.labels(&interface.container);
         if let Some(labels) = &mut labels {
             self.label_paths(interface, labels);
@@ -339,16 +339,16 @@ impl Containers {
                 labels.insert(HEALTH_LABEL.to_owned(), NOT_AT_HOME.to_owned());
             }
         }
-        Container { labels, addresses: interface.addresses.clone(), port: Some(interface.port.clone()) }
+        PolicyContainer { labels, addresses: interface.addresses.clone(), port: Some(interface.port.clone()) }
     }
 
     /// Returns this host's containers, one for each interface.
-    pub(crate) fn local(&self) -> impl Iterator<Item = &Arc<Container>> {
+    pub(crate) fn local(&self) -> impl Iterator<Item = &Arc<PolicyContainer>> {
         self.local.values().flatten()
     }
 
     /// Returns the containers of other hosts with scopes applied, each with its peer.
-    pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
+    pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<PolicyContainer>)> {
         self.remote.iter().map(|(key, described)| (key.0, self.restricted.get(key).unwrap_or(described)))
     }
 

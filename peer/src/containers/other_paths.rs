@@ -11,7 +11,7 @@ use weft_api::endpoint::Owner;
 use weft_api::policy::UNFILTERED_LABEL;
 use weft_rules::OtherLink;
 use weft_rules::policy::closed_links::ClosedLinks;
-use weft_rules::policy::{Container, Direction, Interface as PolicyInterface, Labels, Namespaces};
+use weft_rules::policy::{Direction, Interface as PolicyInterface, Labels, Namespaces, PolicyContainer};
 use weft_rules::tables::docker_bridges::DOCKER_PORT_PREFIX;
 use weft_rules::tables::gate::Gate;
 
@@ -53,7 +53,7 @@ impl Containers {
     }
 
     /// Returns the ports that local containers have on other bridges, each as an interface and as a container.
-    pub(crate) fn on_other_bridges(&self) -> (Vec<PolicyInterface>, Vec<Arc<Container>>) {
+    pub(crate) fn on_other_bridges(&self) -> (Vec<PolicyInterface>, Vec<Arc<PolicyContainer>>) {
         let mut links = BTreeMap::new();
         for interface in self.endpoints.interfaces() {
             for link in self.other_links(interface).filter(|link| link.is_bridged) {
@@ -79,7 +79,7 @@ impl Containers {
             let addresses = Vec::from_iter(link.addresses.iter().copied().filter(|addr| holders.get(addr) == Some(&1)));
             let port = link.name.clone();
             let container =
-                Container { labels: self.labels(id), addresses: addresses.clone(), port: Some(port.clone()) };
+                PolicyContainer { labels: self.labels(id), addresses: addresses.clone(), port: Some(port.clone()) };
             (
                 PolicyInterface { container: id.to_string(), port, mac: None, addresses, is_up: true },
                 Arc::new(container),
@@ -89,7 +89,7 @@ impl Containers {
     }
 
     /// Returns the local containers for which Docker publishes ports, each with the addresses of all its interfaces.
-    pub(crate) fn with_docker_ports(&self) -> Vec<(Container, Vec<PortRange>)> {
+    pub(crate) fn with_docker_ports(&self) -> Vec<(PolicyContainer, Vec<PortRange>)> {
         let mut found = Vec::new();
         for ports in self.endpoints.docker_ports.iter().flatten() {
             let interfaces = ports.records.iter().flat_map(|id| self.endpoints.interfaces_of(id.as_str()));
@@ -100,7 +100,7 @@ impl Containers {
             let mut addresses = Vec::from_iter(interfaces.iter().flat_map(|interface| &interface.addresses).copied());
             addresses.extend(self.other_links(first).flat_map(|link| &link.addresses));
             let container =
-                Container { labels: self.labels(&first.container), addresses, port: Some(first.port.clone()) };
+                PolicyContainer { labels: self.labels(&first.container), addresses, port: Some(first.port.clone()) };
             found.push((container, ports.ranges.clone()));
         }
         found

@@ -184,7 +184,7 @@ fn claims(table: &NameTable, domain: &Domain) -> BTreeSet<Claim> {
 #[cfg(test)]
 mod tests {
     use weft_api::project::CLAIM_ADDRESS;
-    use weft_dns::Record;
+    use weft_dns::NameRecord;
     use weft_wire::PeerName;
 
     use super::*;
@@ -200,7 +200,7 @@ mod tests {
     fn table(names: &[&str]) -> NameTable {
         let mut table = NameTable::new(PeerName::from_bytes([1; 6]));
         for name in names {
-            let record = Record {
+            let record = NameRecord {
                 name: Name::new(&format!("{name}.weft.local"), &domain()).unwrap(),
                 container: "c".to_owned(),
                 origin: OTHER,

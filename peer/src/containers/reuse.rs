@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use weft_gossip::{Entry, Topic};
-use weft_rules::policy::{Container, ContainerList, Labels, Policy, label_keys};
+use weft_rules::policy::{ContainerList, Labels, Policy, PolicyContainer, label_keys};
 use weft_rules::{Part, Subject};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
@@ -52,7 +52,7 @@ pub(crate) struct Quarantines {
 #[derive(Debug, Default)]
 pub(crate) struct Turnover {
     /// The addresses that containers of any host have given up.
-    departed: Vec<(IpAddr, Arc<Container>)>,
+    departed: Vec<(IpAddr, Arc<PolicyContainer>)>,
     /// The addresses that local containers have taken.
     arrived: BTreeSet<IpAddr>,
 }
@@ -91,7 +91,7 @@ struct Request {
 
 impl Turnover {
     /// Records that the interfaces of a container have changed.
-    pub(super) fn record(&mut self, before: &[Arc<Container>], after: &[Arc<Container>]) {
+    pub(super) fn record(&mut self, before: &[Arc<PolicyContainer>], after: &[Arc<PolicyContainer>]) {
         for old in before {
             let lost = old.addresses.iter().filter(|addr| holder_of(**addr, after).is_none());
             self.departed.extend(lost.map(|addr| (*addr, old.clone())));
@@ -156,7 +156,7 @@ impl Quarantines {
         self.ports.update(ports);
     }
 
-    fn remember(&mut self, addr: IpAddr, holder: &Container, keys: &BTreeSet<&str>, now: Instant) {
+    fn remember(&mut self, addr: IpAddr, holder: &PolicyContainer, keys: &BTreeSet<&str>, now: Instant) {
         let mut labels = selected_labels(holder, keys);
         if labels.is_none() || (holder.port.is_none() && self.former.len() >= MAX_FORMER_HOLDERS) {
             return;
@@ -168,7 +168,7 @@ impl Quarantines {
     }
 
     /// Returns whether some host may give a container's address other labels than the container has.
-    fn may_be_mistaken(&self, addr: IpAddr, container: &Container, keys: &BTreeSet<&str>, now: Instant) -> bool {
+    fn may_be_mistaken(&self, addr: IpAddr, container: &PolicyContainer, keys: &BTreeSet<&str>, now: Instant) -> bool {
         let former = self.former.get(&addr).filter(|former| now < former.departed + FORMER_HOLDER_LIFETIME);
         former.is_some_and(|former| former.labels.is_none() || former.labels != selected_labels(container, keys))
     }
@@ -239,7 +239,7 @@ impl Confirmations {
     /// them.
     pub(crate) fn send<'a>(
         &mut self,
-        containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
+        containers: impl Iterator<Item = (PeerName, &'a Arc<PolicyContainer>)>,
         kernel: &Kernel,
         mesh: &mut Mesh,
         now: Instant,
@@ -273,12 +273,12 @@ impl Confirmations {
     }
 }
 
-fn holder_of(addr: IpAddr, containers: &[Arc<Container>]) -> Option<&Arc<Container>> {
+fn holder_of(addr: IpAddr, containers: &[Arc<PolicyContainer>]) -> Option<&Arc<PolicyContainer>> {
     containers.iter().find(|container| container.addresses.contains(&addr))
 }
 
 /// Returns a container's labels with these keys; `None` while its labels are unknown.
-fn selected_labels(container: &Container, keys: &BTreeSet<&str>) -> Option<Labels> {
+fn selected_labels(container: &PolicyContainer, keys: &BTreeSet<&str>) -> Option<Labels> {
     let mut labels = container.labels.clone()?;
     labels.retain(|key, _| keys.contains(key.as_str()));
     Some(labels)

@@ -16,9 +16,9 @@ use std::time::{Duration, Instant};
 use weft_api::monitoring::Problem;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::service::NAME_LABEL;
-use weft_dns::{Record, docker};
+use weft_dns::{NameRecord, docker};
 use weft_router::frames::macs::table::Location;
-use weft_rules::policy::{Container, Labels, namespace};
+use weft_rules::policy::{Labels, PolicyContainer, namespace};
 use weft_wire::PeerName;
 use weft_wire::handover::Moment;
 
@@ -40,7 +40,7 @@ const MAX_TENURES: usize = 65_536;
 #[derive(Debug, Default)]
 pub(crate) struct Scoping {
     /// The DNS records that the resolver must not answer with.
-    pub(crate) hidden: Counted<Arc<BTreeSet<Record>>>,
+    pub(crate) hidden: Counted<Arc<BTreeSet<NameRecord>>>,
     /// The containers that are outside their hosts' scopes.
     pub(crate) outside: Vec<OutOfScopeContainer>,
     /// The names that are refused to scoped hosts, each with its host.
@@ -113,7 +113,7 @@ impl Scoping {
             }
         }
 
-        let records: Vec<&Record> =
+        let records: Vec<&NameRecord> =
             if mesh.scopes().are_in_use() { mesh.names().unordered().collect() } else { Vec::new() };
         let mut hidden = BTreeSet::new();
         for record in &records {
@@ -123,10 +123,10 @@ impl Scoping {
                 namespaces.get(&(host, record.addr)).copied().or(scope.map(|scope| scope.namespace_of(None)));
             let is_outside = scope.zip(namespace).is_some_and(|(scope, namespace)| !scope.contains(namespace));
             if is_outside && config.is_rule_enabled(Rule::Scopes) {
-                hidden.insert(Record::clone(record));
+                hidden.insert(NameRecord::clone(record));
             } else if docker::stays_in_scope(&record.name) {
                 if scope != mesh.scopes().of(mesh.name()) {
-                    hidden.insert(Record::clone(record));
+                    hidden.insert(NameRecord::clone(record));
                 }
             } else if scope.is_some() || record.addr != CLAIM_ADDRESS {
                 uses.push(NameUse { host, name: record.name.to_string(), namespace });
@@ -141,7 +141,7 @@ impl Scoping {
         if !self.refused.is_empty() {
             let refused =
                 records.iter().filter(|record| self.refused.contains(&(record.origin, record.name.to_string())));
-            hidden.extend(refused.map(|record| Record::clone(record)));
+            hidden.extend(refused.map(|record| NameRecord::clone(record)));
         }
         self.hidden.update(Arc::new(hidden));
     }
@@ -223,10 +223,10 @@ impl Scoping {
     pub(super) fn restrict(
         &self,
         host: PeerName,
-        published: &Container,
+        published: &PolicyContainer,
         mesh: &Mesh,
         config: &Config,
-    ) -> Option<Container> {
+    ) -> Option<PolicyContainer> {
         let scope = mesh.scopes().of(host);
         let owners = mesh.macs().owners();
         // An address is taken if only other hosts own it, and the container's host or an owner is scoped.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use weft_api::discovery::Container;
+use weft_api::discovery::DiscoveryContainer;
 
 /// The size from which a page ends, well below that of a message.
 const PAGE_BYTES: usize = 64 << 10;
@@ -29,14 +29,14 @@ pub(super) struct Cursor {
 pub(super) struct Page {
     from: Cursor,
     to: Cursor,
-    changes: Vec<(String, Option<Container>)>,
+    changes: Vec<(String, Option<DiscoveryContainer>)>,
     is_last: bool,
 }
 
 /// The containers of this host.
 #[derive(Debug, Default)]
 pub(super) struct Feed {
-    pub(super) containers: BTreeMap<String, Container>,
+    pub(super) containers: BTreeMap<String, DiscoveryContainer>,
     pub(super) end: Cursor,
     /// The id of each container by the version of its last change, and the reverse.
     log: BTreeMap<u64, String>,
@@ -49,7 +49,7 @@ impl Feed {
         Self { end: Cursor { epoch, version: 0 }, ..Self::default() }
     }
 
-    pub(super) fn set(&mut self, id: String, container: Option<Container>) {
+    pub(super) fn set(&mut self, id: String, container: Option<DiscoveryContainer>) {
         self.end.version += 1;
         if let Some(former) = self.versions.insert(id.clone(), self.end.version) {
             self.log.remove(&former);
@@ -72,7 +72,7 @@ impl Feed {
     }
 
     /// Returns the changes after a cursor, with each container as the reader may see it.
-    pub(super) fn page(&self, from: Cursor, shown: impl Fn(&Container) -> Option<Container>) -> Page {
+    pub(super) fn page(&self, from: Cursor, shown: impl Fn(&DiscoveryContainer) -> Option<DiscoveryContainer>) -> Page {
         let first = if from.epoch == self.end.epoch { from.version.saturating_add(1) } else { 0 };
         let mut page = Page { from, to: self.end, changes: Vec::new(), is_last: true };
         let mut bytes = 0;
@@ -93,7 +93,7 @@ impl Feed {
 /// The containers of another host.
 #[derive(Debug, Default)]
 pub(super) struct Mirror {
-    pub(super) containers: BTreeMap<String, Container>,
+    pub(super) containers: BTreeMap<String, DiscoveryContainer>,
     pub(super) cursor: Cursor,
     /// True once the end of the feed has been reached.
     pub(super) has_caught_up: bool,
@@ -134,7 +134,7 @@ impl Mirror {
     }
 }
 
-fn size(container: &Container) -> usize {
+fn size(container: &DiscoveryContainer) -> usize {
     serde_json::to_vec(container).map_or(MAX_CONTAINER_BYTES, |json| json.len())
 }
 
@@ -178,8 +178,8 @@ mod tests {
         feed.page(mirror.cursor, |container| Some(container.clone()))
     }
 
-    fn container(id: &str) -> Container {
-        let mut container = Container::default();
+    fn container(id: &str) -> DiscoveryContainer {
+        let mut container = DiscoveryContainer::default();
         container.id = id.to_owned();
         container.image = "x".repeat(PAGE_BYTES / 2);
         container

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::codes::Code;
 use weft_api::compose::created_for;
-use weft_api::discovery::{Container, Listing, Report};
+use weft_api::discovery::{DiscoveryContainer, Listing, Report};
 use weft_api::home::LocalCopy;
 use weft_api::monitoring::{Problem, SubjectKind};
 use weft_router::frames::macs::bindings::BindingView;
@@ -269,13 +269,13 @@ impl Peer {
     }
 }
 
-fn is_closed(container: &Container, closed: &BTreeSet<(String, String)>) -> bool {
+fn is_closed(container: &DiscoveryContainer, closed: &BTreeSet<(String, String)>) -> bool {
     let names = created_for(&container.labels);
     closed.iter().any(|(project, service)| names == Some((project, service)))
 }
 
 /// Returns what another host may know of a local container, if anything.
-fn shown_to(host: PeerName, container: &Container, mesh: &Mesh) -> Option<Container> {
+fn shown_to(host: PeerName, container: &DiscoveryContainer, mesh: &Mesh) -> Option<DiscoveryContainer> {
     let mut shown = container.clone();
     let local = shown.local.take()?;
     shown.networks.retain(|name, _| local.on_weft.contains(name));

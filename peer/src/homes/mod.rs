@@ -23,7 +23,7 @@ use weft_rules::policy::{Labels, namespace};
 use weft_wire::{MacAddr, PeerName};
 
 use self::claim::{Claim, Claims, State, Take};
-use self::records::{MAX_CLAIMS_OF_HOST, Record, ServiceId, Table};
+use self::records::{ClaimRecord, MAX_CLAIMS_OF_HOST, ServiceId, Table};
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::published::Published;
@@ -38,7 +38,7 @@ const SETTLING_TIME: Duration = Duration::from_millis(600);
 pub(crate) struct Homes {
     table: Counted<Table>,
     /// The claims that are in gossip. The table keeps them when their publisher is gone.
-    pub(crate) published: Published<Record>,
+    pub(crate) published: Published<ClaimRecord>,
     /// Docker's last report; `None` before the first.
     report: Counted<Option<CopiesReport>>,
     /// True until the copies have been claimed that an earlier release has served without a claim.
@@ -53,7 +53,7 @@ pub(crate) struct Homes {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SavedHomes {
-    claims: Vec<Record>,
+    claims: Vec<ClaimRecord>,
     /// The last report, by which a copy is closed while Docker starts it and answers no questions.
     report: Option<CopiesReport>,
 }

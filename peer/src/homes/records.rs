@@ -33,7 +33,7 @@ pub(super) struct ServiceId {
 
 /// A claim as it is saved and published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct ClaimRecord {
     #[serde(flatten)]
     id: ServiceId,
     host: PeerName,
@@ -43,7 +43,7 @@ pub(crate) struct Record {
 /// The claims to all services.
 pub(super) type Table = BTreeMap<ServiceId, Claims>;
 
-impl Publishable for Record {
+impl Publishable for ClaimRecord {
     const KIND: RecordKind = RecordKind::Claim;
 
     fn fits_name(&self, name: &str) -> bool {
@@ -51,7 +51,7 @@ impl Publishable for Record {
     }
 }
 
-impl Published<Record> {
+impl Published<ClaimRecord> {
     /// Merges the published claims into the table, and drops those that ended long ago.
     pub(super) fn merge_into(&self, table: &mut Table, mesh: &Mesh, now: Now) {
         let mut counts = BTreeMap::<PeerName, usize>::new();
@@ -89,7 +89,7 @@ impl Published<Record> {
         self.set_local(published.map(|record| (record.key(), record)).collect(), mesh, now);
     }
 
-    fn is_left_to_another(&self, own: &Record, mesh: &Mesh) -> bool {
+    fn is_left_to_another(&self, own: &ClaimRecord, mesh: &Mesh) -> bool {
         self.named(&own.key()).any(|(peer, theirs)| {
             let is_responsible = peer == own.host || peer < mesh.name();
             is_responsible && mesh.is_present(peer) && theirs.may_come_from(peer, mesh) && theirs.claim >= own.claim
@@ -97,7 +97,7 @@ impl Published<Record> {
     }
 }
 
-impl Record {
+impl ClaimRecord {
     fn key(&self) -> String {
         let ServiceId { project, service, namespace } = &self.id;
         format!("{namespace}/{project}/{service}/{}", self.host)
@@ -117,14 +117,14 @@ impl Record {
 }
 
 /// Returns all claims of a table as records.
-pub(super) fn records(table: &Table) -> impl Iterator<Item = Record> {
+pub(super) fn records(table: &Table) -> impl Iterator<Item = ClaimRecord> {
     table.iter().flat_map(|(id, claims)| {
-        claims.0.iter().map(|(host, claim)| Record { id: id.clone(), host: *host, claim: claim.clone() })
+        claims.0.iter().map(|(host, claim)| ClaimRecord { id: id.clone(), host: *host, claim: claim.clone() })
     })
 }
 
 /// Builds a table from saved records.
-pub(super) fn table(records: &[Record]) -> Table {
+pub(super) fn table(records: &[ClaimRecord]) -> Table {
     let mut table = Table::new();
     for record in records {
         table.entry(record.id.clone()).or_default().merge(record.host, &record.claim);

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_dns::{NameTable, Record};
+use weft_dns::{NameRecord, NameTable};
 use weft_router::routing::routes::Routes;
 use weft_router::routing::topology::MAX_PEERS;
 use weft_wire::PeerName;
@@ -44,7 +44,7 @@ struct DeadPeer {
     /// True if the peer is shown as down although it owns no addresses.
     is_missed: bool,
     /// The names of the peer's containers, the primary ones first.
-    names: Arc<[Record]>,
+    names: Arc<[NameRecord]>,
 }
 
 impl AbsentPeers {
@@ -73,7 +73,7 @@ impl AbsentPeers {
     }
 
     /// Returns the names that the containers of a dead peer had.
-    pub(super) fn last_names(&self, peer: PeerName) -> Option<Arc<[Record]>> {
+    pub(super) fn last_names(&self, peer: PeerName) -> Option<Arc<[NameRecord]>> {
         Some(self.dead.get(&peer)?.names.clone())
     }
 
@@ -128,7 +128,7 @@ impl AbsentPeers {
         }
 
         let kept: usize = self.dead.values().map(|dead| dead.names.len()).sum();
-        let mut names = BTreeMap::<PeerName, Vec<Record>>::new();
+        let mut names = BTreeMap::<PeerName, Vec<NameRecord>>::new();
         for record in table.of_origins(&new).into_iter().take(MAX_DEAD_PEER_NAMES.saturating_sub(kept)) {
             names.entry(record.origin).or_default().push(record.clone());
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::report::Reach;
-use weft_dns::Record;
+use weft_dns::NameRecord;
 use weft_router::frames::macs::owners::Rights;
 use weft_rules::gateway::{Rank, rank};
 use weft_trust::Authority;
@@ -153,7 +153,7 @@ impl Mesh {
     }
 
     /// Returns the names that the containers of a dead peer had.
-    pub(crate) fn last_names(&self, peer: PeerName) -> Option<Arc<[Record]>> {
+    pub(crate) fn last_names(&self, peer: PeerName) -> Option<Arc<[NameRecord]>> {
         self.absent.last_names(peer)
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tracing::debug;
-use weft_dns::{AddError, Domain, Filter, Name, NameTable, Record, SetError};
+use weft_dns::{AddError, Domain, Filter, Name, NameRecord, NameTable, SetError};
 use weft_gossip::{Entry, Topic};
 use weft_wire::PeerName;
 
@@ -73,7 +73,7 @@ impl Names {
             }
             return Ok(());
         };
-        let record = Record { name, container, origin, addr };
+        let record = NameRecord { name, container, origin, addr };
         let is_new = self.table.set(record.clone())?;
         let has_primary_changed = self.table.set_primary(&record, primary);
         self.changes += u64::from(is_new || has_primary_changed);
@@ -96,7 +96,7 @@ impl Names {
         self.changes += u64::from(self.table.drop_origin(origin) > 0);
     }
 
-    fn entry(&self, record: &Record) -> Entry {
+    fn entry(&self, record: &NameRecord) -> Entry {
         Entry::Name {
             fqdn: record.name.to_string(),
             container: record.container.clone(),

@@ -8,7 +8,7 @@ use weft_api::docker_ports::PortRange;
 use weft_api::policy::{DeniedBy, TestedPolicies};
 use weft_api::service::Protocol;
 use weft_rules::gateway::rank;
-use weft_rules::policy::{Container, Denied, Packet, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
+use weft_rules::policy::{Denied, Packet, PolicyContainer, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
 use weft_wire::PeerName;
 
 use super::views::PolicyView;
@@ -48,11 +48,14 @@ impl PolicyView {
     pub fn judge(&self, packets: &[Packet]) -> Judge<'_> {
         let ends: BTreeSet<IpAddr> = packets.iter().flat_map(|packet| [packet.from, packet.to]).collect();
         // Only containers with a port are judged, so each end gets one, as if it were on this host.
-        let containers: Vec<Container> = self
+        let containers: Vec<PolicyContainer> = self
             .all_containers()
             .map(|(_, container)| {
                 let is_end = container.addresses.iter().any(|addr| ends.contains(addr));
-                Container { port: if is_end { Some(String::new()) } else { None }, ..Container::clone(container) }
+                PolicyContainer {
+                    port: if is_end { Some(String::new()) } else { None },
+                    ..PolicyContainer::clone(container)
+                }
             })
             .collect();
         let policies = self.policies.iter().map(|entry| entry.policy.as_ref());
@@ -74,7 +77,7 @@ impl PolicyView {
     }
 
     /// Returns the host and the container for which an engine publishes a packet's destination, and the container's port.
-    fn engine_port(&self, packet: &Packet) -> Option<(PeerName, &Container, (Protocol, u16))> {
+    fn engine_port(&self, packet: &Packet) -> Option<(PeerName, &PolicyContainer, (Protocol, u16))> {
         let host = self.host_at(packet.to)?;
         let port_among = |ranges: &[PortRange]| ranges.iter().find_map(|range| target(*range, packet));
         if host == self.us {
@@ -90,7 +93,7 @@ impl PolicyView {
 
     /// Returns the backends of the service that publishes a packet's destination, each with the source address and the
     /// port with which the packet arrives there.
-    fn backends(&self, packet: &Packet) -> Vec<(&Container, IpAddr, (PolicyProtocol, u16))> {
+    fn backends(&self, packet: &Packet) -> Vec<(&PolicyContainer, IpAddr, (PolicyProtocol, u16))> {
         let mut found = Vec::new();
         let called = self.host_at(packet.to);
         for service in &self.services {
@@ -140,7 +143,7 @@ impl PolicyView {
     }
 
     /// Returns the containers of all hosts, and the ports that this host's have on other bridges.
-    fn all_containers(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
+    fn all_containers(&self) -> impl Iterator<Item = (PeerName, &Arc<PolicyContainer>)> {
         let local = self.containers.iter().filter(|container| container.port.is_some()).chain(&self.on_other_bridges);
         let remote = self.remote.iter().flat_map(|(host, list)| list.iter().map(|container| (*host, container)));
         local.map(|container| (self.us, container)).chain(remote)

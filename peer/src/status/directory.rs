@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::ContainerId;
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::report::Reach;
 use weft_api::service::PAUSED_LABEL;
-use weft_dns::{Name, NameTable, Record};
+use weft_dns::{Name, NameRecord, NameTable};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
 
@@ -28,10 +28,10 @@ const MAX_CONTAINER_LIST_BYTES: usize = 256 << 10;
 /// A snapshot from which the containers can be listed on another thread.
 #[derive(Debug)]
 pub struct Directory {
-    local: Vec<Container>,
+    local: Vec<DirectoryContainer>,
     names: NameTable,
     /// The last known names of the hosts that are down.
-    last_names: Vec<Arc<[Record]>>,
+    last_names: Vec<Arc<[NameRecord]>>,
     /// The domain suffix of container names, with its leading dot.
     suffix: String,
     bindings: BindingView,
@@ -85,7 +85,7 @@ impl Status<'_> {
 
     /// Returns the local containers for a survey's answer. Beyond [`MAX_CONTAINER_LIST_BYTES`], they have no labels and
     /// only their first name. A host with a scope gets no labels from outside it.
-    pub(crate) fn containers_for(&self, asker: PeerName) -> Vec<Container> {
+    pub(crate) fn containers_for(&self, asker: PeerName) -> Vec<DirectoryContainer> {
         let mut containers = self.local_containers();
         let mut total_size = 0;
         for container in &mut containers {
@@ -107,7 +107,7 @@ impl Status<'_> {
     }
 
     /// Returns one entry for each interface of a local container.
-    pub fn local_containers(&self) -> Vec<Container> {
+    pub fn local_containers(&self) -> Vec<DirectoryContainer> {
         let suffix = self.name_suffix();
         let mut containers = Vec::new();
         for interface in self.containers.endpoints.interfaces() {
@@ -119,7 +119,7 @@ impl Status<'_> {
             for name in interface.addresses.iter().flat_map(|addr| self.mesh.names().reverse(*addr)) {
                 add_once(&mut names, without_suffix(&name, &suffix));
             }
-            containers.push(Container {
+            containers.push(DirectoryContainer {
                 name: names.first().map_or(id.short(), String::as_str).to_owned(),
                 names,
                 addresses: interface.addresses.clone(),
@@ -174,14 +174,14 @@ impl Directory {
 
     /// Returns all containers, sorted by name. For a host that has `reported` its containers, that list replaces the
     /// one derived from its DNS names.
-    pub fn containers(&self, reported: BTreeMap<PeerName, Vec<Container>>) -> Vec<Container> {
+    pub fn containers(&self, reported: BTreeMap<PeerName, Vec<DirectoryContainer>>) -> Vec<DirectoryContainer> {
         let mut all = self.remote_from_names();
         all.retain(|container| !reported.contains_key(&container.peer));
         for (peer, containers) in reported {
             let Some((host, _)) = self.hosts.get(&peer) else {
                 continue;
             };
-            all.extend(containers.into_iter().map(|container| Container {
+            all.extend(containers.into_iter().map(|container| DirectoryContainer {
                 peer,
                 host: host.clone(),
                 port: None,
@@ -194,9 +194,9 @@ impl Directory {
     }
 
     /// Returns the containers of other hosts, as far as their DNS names reveal them.
-    fn remote_from_names(&self) -> Vec<Container> {
+    fn remote_from_names(&self) -> Vec<DirectoryContainer> {
         let networks: HashMap<IpAddr, Network> = self.bindings.networks().collect();
-        let mut records: Vec<&Record> = self.names.records().collect();
+        let mut records: Vec<&NameRecord> = self.names.records().collect();
         records.sort_by_key(|record| !self.names.is_primary(record));
         records.extend(self.last_names.iter().flat_map(|names| names.iter()));
 
@@ -214,7 +214,7 @@ impl Directory {
             let network = networks.get(&record.addr).copied().unwrap_or_default();
             let name = without_suffix(&record.name, &self.suffix);
             let entry = found.entry((record.origin, &record.container, network));
-            let container = entry.or_insert_with(|| Container {
+            let container = entry.or_insert_with(|| DirectoryContainer {
                 name: name.clone(),
                 names: Vec::new(),
                 id,

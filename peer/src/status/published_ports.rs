@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::policy::OUTSIDE_LABEL;
-use weft_rules::policy::{Container, Outside, Packet, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
+use weft_rules::policy::{Outside, Packet, PolicyContainer, PolicyId, PolicyProtocol, Verdict, Verdicts, compile};
 use weft_rules::service::Service;
 
 use super::Status;
@@ -74,14 +74,14 @@ impl Status<'_> {
 
     /// Returns the first few backends of a service, with the addresses that they serve at, as if they were on this
     /// host.
-    fn sample_backends(&self, service: &Service) -> Vec<Container> {
+    fn sample_backends(&self, service: &Service) -> Vec<PolicyContainer> {
         let all = self.containers.local().chain(self.containers.remote().map(|(_, container)| container));
         let backends = all.filter_map(|container| {
             let addresses: Vec<IpAddr> = service.backends(container.labels.as_ref()?, &container.addresses).collect();
             if addresses.is_empty() {
                 return None;
             }
-            Some(Container { labels: container.labels.clone(), addresses, port: Some(String::new()) })
+            Some(PolicyContainer { labels: container.labels.clone(), addresses, port: Some(String::new()) })
         });
         backends.take(MAX_CHECKED_ADDRESSES).collect()
     }

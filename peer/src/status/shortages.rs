@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_api::Cidr;
 use weft_api::codes::Code;
 use weft_api::monitoring::{Problem, SubjectKind};
-use weft_rules::policy::{Container, ContainerList};
+use weft_rules::policy::{ContainerList, PolicyContainer};
 use weft_rules::service::balance;
 
 use super::Status;
@@ -56,7 +56,7 @@ impl Status<'_> {
         let Some(rules) = self.kernel.desired.containers.services.as_ref().filter(|rules| rules.is_complete) else {
             return BTreeMap::new();
         };
-        let mut by_label: BTreeMap<_, Vec<Arc<Container>>> =
+        let mut by_label: BTreeMap<_, Vec<Arc<PolicyContainer>>> =
             rules.services.iter().flat_map(|service| &service.spec().labels).map(|label| (label, Vec::new())).collect();
         for container in rules.reachable.iter() {
             for label in container.labels.iter().flatten() {

@@ -12,7 +12,7 @@ use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::policy::{HostAddresses, Source};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_rules::gateway::Gateway;
-use weft_rules::policy::{Container, ContainerList, Namespaces, Outside, Policy};
+use weft_rules::policy::{ContainerList, Namespaces, Outside, Policy, PolicyContainer};
 use weft_rules::service::Service;
 use weft_rules::{Part, ServiceRules, Subject};
 use weft_wire::PeerName;
@@ -48,11 +48,11 @@ pub struct PolicyView {
     /// The ingress addresses, each with its host and that host's nickname.
     pub(super) ingress: Vec<(PeerName, String, IpAddr)>,
     /// The local containers for which Docker or CNI publishes ports.
-    pub(super) engine_ports: Vec<(Container, Vec<PortRange>)>,
+    pub(super) engine_ports: Vec<(PolicyContainer, Vec<PortRange>)>,
     /// The ports that local containers have on other bridges.
-    pub(super) on_other_bridges: Vec<Arc<Container>>,
+    pub(super) on_other_bridges: Vec<Arc<PolicyContainer>>,
     /// The containers of each other host.
-    pub(super) remote: BTreeMap<PeerName, Arc<Vec<Arc<Container>>>>,
+    pub(super) remote: BTreeMap<PeerName, Arc<Vec<Arc<PolicyContainer>>>>,
     /// The ingress addresses and ranges that distinguish outside clients from containers.
     pub outside: Outside,
     /// The reason why policies are not in force on this host, if they are not.
@@ -145,7 +145,7 @@ impl Status<'_> {
         let mut engine_ports = self.containers.with_docker_ports();
         for (target, ranges) in self.derived.cni_ports(self.cluster) {
             let container = self.containers.local().find(|container| container.addresses.contains(&target));
-            engine_ports.extend(container.map(|container| (Container::clone(container), ranges)));
+            engine_ports.extend(container.map(|container| (PolicyContainer::clone(container), ranges)));
         }
         PolicyView {
             policies,
@@ -358,7 +358,7 @@ impl Status<'_> {
 }
 
 /// Returns whether a container has a health label that says anything but healthy.
-fn is_unhealthy(container: &Container) -> bool {
+fn is_unhealthy(container: &PolicyContainer) -> bool {
     let health = container.labels.as_ref().and_then(|labels| labels.get(HEALTH_LABEL));
     health.is_some_and(|health| health != HEALTHY)
 }

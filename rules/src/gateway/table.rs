@@ -141,8 +141,8 @@ mod tests {
     use super::*;
     use crate::gateway::object::tests::gateway;
     use crate::nft::{Change, diff};
-    use crate::policy::Container;
     use crate::policy::Labels;
+    use crate::policy::PolicyContainer;
 
     fn rules() -> GatewayRules {
         let out = json!({ "address": "192.0.2.7" });
@@ -178,7 +178,7 @@ mod tests {
     fn a_new_user_adds_one_set_element_for_each_gateway() {
         let mut rules = rules();
         let before = table(&rules);
-        rules.containers.first_mut().push(Arc::new(Container {
+        rules.containers.first_mut().push(Arc::new(PolicyContainer {
             labels: Some(Labels::new()),
             addresses: vec![[10, 32, 0, 1].into()],
             port: None,

@@ -10,11 +10,11 @@ use crate::policy::manifest::{Action, Peer, Policy, PolicyProtocol};
 use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
 
 /// The containers of several hosts.
-pub type ContainerList = ByHost<Arc<Container>>;
+pub type ContainerList = ByHost<Arc<PolicyContainer>>;
 
 /// One interface of a container, as policies see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Container {
+pub struct PolicyContainer {
     /// The container's labels; `None` until they are known. Until then every policy isolates the container, and no
     /// selector matches it.
     pub labels: Option<Labels>,

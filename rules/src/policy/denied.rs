@@ -3,7 +3,7 @@
 use weft_api::policy::{DeniedFlow, SPOOFED};
 
 use crate::nft::{Element, Value, protocol};
-use crate::policy::{Container, PolicyProtocol};
+use crate::policy::{PolicyContainer, PolicyProtocol};
 
 /// The sets that count denied flows, one for each IP version. Both [`TABLE`](super::TABLE) and
 /// [`PUBLISHED_TABLE`](super::PUBLISHED_TABLE) have them.
@@ -32,7 +32,10 @@ pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
 
 /// Converts an element of one of the [`SPOOFED_SETS`] into a denied flow; returns `None` if the sender is no longer
 /// among the containers.
-pub fn spoofed_flow<'a>(element: &Element, containers: impl IntoIterator<Item = &'a Container>) -> Option<DeniedFlow> {
+pub fn spoofed_flow<'a>(
+    element: &Element,
+    containers: impl IntoIterator<Item = &'a PolicyContainer>,
+) -> Option<DeniedFlow> {
     let [Value::Ifname(port), Value::Addr(claimed)] = &element.key[..] else {
         return None;
     };
@@ -70,7 +73,7 @@ mod tests {
         assert_eq!(denied(protocol::TCP, 80), Some(flow("tcp", Some(80))));
         assert_eq!(denied(protocol::ICMPV6, 0), Some(flow("icmp", None)));
 
-        let sender = Container { labels: None, addresses: vec![from], port: Some("weftpl1".to_owned()) };
+        let sender = PolicyContainer { labels: None, addresses: vec![from], port: Some("weftpl1".to_owned()) };
         let spoofed = |port: &str| spoofed_flow(&element(vec![port.into(), to.into()]), [&sender]);
         assert_eq!(spoofed("weftpl1"), Some(flow(SPOOFED, None)));
         assert_eq!(spoofed("weftpl2"), None);

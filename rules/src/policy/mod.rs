@@ -29,7 +29,7 @@ mod verdicts;
 
 pub(crate) use admission::publishable;
 pub use admission::{Rejected, admit};
-pub use container::{Container, ContainerList};
+pub use container::{ContainerList, PolicyContainer};
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
 pub(crate) use manifest::CLUSTER_KIND;

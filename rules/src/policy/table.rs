@@ -44,7 +44,7 @@ use self::isolation::Isolation;
 pub use self::published::{PUBLISHED_TABLE, PublishedRules};
 use crate::ByHost;
 use crate::nft::{Family, Field, Ip, Name, Set, Table, TableId, Type};
-use crate::policy::{Container, ContainerList, Direction, Namespaces, Policy};
+use crate::policy::{ContainerList, Direction, Namespaces, Policy, PolicyContainer};
 use crate::tables::gate::Gate;
 use crate::tables::interlock;
 
@@ -198,7 +198,7 @@ impl Builder {
     }
 
     /// Fills the sets that are new, and those that a changed container is or was in.
-    fn update_members(&mut self, rules: &PolicyRules, changed: &[Arc<Container>]) {
+    fn update_members(&mut self, rules: &PolicyRules, changed: &[Arc<PolicyContainer>]) {
         let namespaces = &rules.namespaces;
         let are_relabelled = self.namespaces != *namespaces;
         let mut old = mem::take(&mut self.members);

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use weft_api::Cidr;
 
-use crate::policy::container::{Container, PeerSelector, named_port};
+use crate::policy::container::{PeerSelector, PolicyContainer, named_port};
 use crate::policy::id::PolicyId;
 use crate::policy::manifest::{Action, Direction, IpBlock, Policy, PolicyProtocol, PolicyRule, Port, PortRef, Tier};
 use crate::policy::selector::{Labels, Namespaces};
@@ -17,7 +17,7 @@ use crate::policy::selector::{Labels, Namespaces};
 #[derive(Debug, Clone)]
 pub struct Verdicts {
     policies: Vec<Policy>,
-    containers: Vec<Container>,
+    containers: Vec<PolicyContainer>,
     namespaces: Namespaces,
     outside: Outside,
 }
@@ -85,7 +85,7 @@ impl OtherEnd<'_> {
 /// Prepares the evaluation of these policies for the containers that have a port on a bridge.
 pub fn compile<'a>(
     policies: impl IntoIterator<Item = &'a Policy>,
-    containers: &[Container],
+    containers: &[PolicyContainer],
     namespaces: &Namespaces,
 ) -> Verdicts {
     let mut policies: Vec<Policy> = policies.into_iter().cloned().collect();
@@ -126,7 +126,7 @@ impl Verdicts {
         if denied.is_empty() { Verdict::Allowed } else { Verdict::Denied(denied) }
     }
 
-    fn containers_at(&self, addr: IpAddr) -> impl Iterator<Item = &Container> {
+    fn containers_at(&self, addr: IpAddr) -> impl Iterator<Item = &PolicyContainer> {
         self.containers.iter().filter(move |container| container.addresses.contains(&addr))
     }
 
@@ -134,7 +134,7 @@ impl Verdicts {
     /// do not select the container.
     fn denial<'a>(
         &self,
-        own: &Container,
+        own: &PolicyContainer,
         policies: impl Iterator<Item = &'a Policy>,
         direction: Direction,
         packet: &Packet,
@@ -154,7 +154,7 @@ impl Verdicts {
     /// Does the work of [`Self::denial`], once the other end is known.
     fn decide<'a>(
         &self,
-        own: &Container,
+        own: &PolicyContainer,
         mut policies: impl Iterator<Item = &'a Policy>,
         direction: Direction,
         other: &OtherEnd<'_>,

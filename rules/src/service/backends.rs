@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::policy::Container;
+    use crate::policy::PolicyContainer;
     use crate::service::object::tests::service;
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
         for (health, serves) in [(None, true), (Some("healthy"), true), (Some("starting"), false)] {
             let mut labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
             labels.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.to_owned())));
-            let container = Container { labels: Some(labels), addresses: vec![addr], port: None };
+            let container = PolicyContainer { labels: Some(labels), addresses: vec![addr], port: None };
             let balanced = ServiceBackends::new(service.clone(), &vec![Arc::new(container)].into());
             assert_eq!(balanced.backends == [addr], serves, "{health:?}");
             assert_eq!(balanced.unhealthy.contains_key(&addr), !serves, "{health:?}");

@@ -9,7 +9,7 @@ use weft_api::Cidr;
 use weft_api::service::Protocol;
 use weft_wire::Network;
 
-use crate::policy::{Container, ContainerList, Labels};
+use crate::policy::{ContainerList, Labels, PolicyContainer};
 use crate::service::{Service, Sockets};
 
 /// The services of one client, and the containers that may serve them.
@@ -179,7 +179,8 @@ impl ServiceRules {
             }
             let addresses: Vec<IpAddr> =
                 container.addresses.iter().copied().filter(|addr| self.is_on(addr, networks)).collect();
-            (!addresses.is_empty()).then(|| Arc::new(Container { addresses, ..Container::clone(container) }))
+            (!addresses.is_empty())
+                .then(|| Arc::new(PolicyContainer { addresses, ..PolicyContainer::clone(container) }))
         })
     }
 

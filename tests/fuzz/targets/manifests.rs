@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_peer::Object;
 use weft_rules::gateway::{self, Gateway};
 use weft_rules::nft::{Map, Step, Table, Verdict};
-use weft_rules::policy::{self, Container, Labels, Policy};
+use weft_rules::policy::{self, Labels, Policy, PolicyContainer};
 use weft_rules::service::{self, Service};
 use weft_rules::{GatewayRules, PolicyRules, ServiceRules};
 
@@ -17,7 +17,7 @@ pub(super) fn run(data: &[u8]) {
         return;
     };
     let addresses: [IpAddr; 2] = [[10, 32, 0, 1].into(), [0xfd57, 0, 0, 0, 0, 0, 0, 1].into()];
-    let containers = vec![Arc::new(Container {
+    let containers = vec![Arc::new(PolicyContainer {
         labels: Some(Labels::from([("role".to_owned(), "db".to_owned())])),
         addresses: addresses.to_vec(),
         port: Some("weftpl1".to_owned()),

@@ -20,7 +20,7 @@ use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
 use weft_linux::firewall::nftables;
 use weft_linux::net::netns::{NetNs, run_in};
-use weft_rules::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
+use weft_rules::policy::{Builder, Namespaces, Packet, PolicyContainer, PolicyRules, Verdict, admit, compile};
 
 const PODS: usize = 6;
 /// The number of the outside host, after those of the pods.
@@ -162,7 +162,7 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
             .pods
             .iter()
             .enumerate()
-            .map(|(n, pod)| Container {
+            .map(|(n, pod)| PolicyContainer {
                 labels: Some(pod.labels()),
                 addresses: addresses(n).into(),
                 port: Some(format!("port{n}")),
@@ -365,8 +365,11 @@ mod timed {
         let ports: Vec<_> = (1..=512).map(|port| json!({ "protocol": "UDP", "port": port })).collect();
         let manifest =
             json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
-        let container =
-            Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
+        let container = PolicyContainer {
+            labels: Some([].into()),
+            addresses: addresses(0).into(),
+            port: Some("weftpl0".to_owned()),
+        };
         let rules = PolicyRules {
             policies: vec![weft_rules::policy::Policy::new(manifest).unwrap().into()],
             containers: vec![container.into()].into(),

@@ -1,6 +1,6 @@
 //! Discovery between hosts: its cost, its scopes, and restarts.
 
-use weft_api::discovery::{Container, Local, Report};
+use weft_api::discovery::{DiscoveryContainer, Local, Report};
 use weft_api::trust::Invite;
 
 use crate::handover::HandoverOutcome;
@@ -72,7 +72,7 @@ fn network(containers: usize) -> World {
 fn report(world: &mut World, numbers: std::ops::Range<usize>, is_complete: bool) {
     let mut local = Local::default();
     local.on_weft.insert("weft".to_owned());
-    let mut container = Container::default();
+    let mut container = DiscoveryContainer::default();
     container.networks.insert("weft".to_owned(), vec!["10.32.0.9/12".parse().unwrap()]);
     container.local = Some(local);
     let mut report = Report::default();

@@ -14,7 +14,7 @@ use weft_api::trust::Invite;
 use weft_gossip::Kind;
 use weft_peer::{Batch, Failure};
 use weft_rules::manifest::Manifest;
-use weft_rules::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
+use weft_rules::policy::{Packet, PolicyContainer, PolicyProtocol, Verdict, compile};
 use weft_wire::NetworkKey;
 
 use crate::broken::Broken;
@@ -105,7 +105,7 @@ impl Story {
         let mut denied = BTreeSet::new();
         for peer in &self.world.peers {
             let rules = &peer.kernel.policies;
-            let containers = Vec::from_iter(rules.containers.iter().map(|container| Container::clone(container)));
+            let containers = Vec::from_iter(rules.containers.iter().map(|container| PolicyContainer::clone(container)));
             let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
             for ((client, from), (server, to)) in ends.iter().flat_map(|from| ends.iter().map(move |to| (from, to))) {
                 for port in 79..84 {

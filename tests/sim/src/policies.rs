@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde_json::json;
 use weft_api::endpoint::{self, Attach};
 use weft_api::policy::SetLabels;
-use weft_rules::policy::{Container, Packet, Policy, PolicyProtocol, Verdict, compile};
+use weft_rules::policy::{Packet, Policy, PolicyContainer, PolicyProtocol, Verdict, compile};
 
 use crate::commands::Request;
 use crate::model::port;
@@ -184,7 +184,7 @@ impl World {
         if *rules.value() != self.peers[a].kernel.policies {
             return Some("the kernel does not have the policies".to_owned());
         }
-        let containers: Vec<_> = rules.containers.iter().map(|container| Container::clone(container)).collect();
+        let containers: Vec<_> = rules.containers.iter().map(|container| PolicyContainer::clone(container)).collect();
         let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
 
         let local = self.interfaces(a);

@@ -374,6 +374,6 @@ impl World {
     }
 }
 
-fn is_record(record: &weft_dns::Record, container: &str, addr: std::net::IpAddr) -> bool {
+fn is_record(record: &weft_dns::NameRecord, container: &str, addr: std::net::IpAddr) -> bool {
     record.container == container && record.addr == addr
 }

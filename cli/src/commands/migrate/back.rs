@@ -20,7 +20,7 @@ use weft_terminal::caller::Caller;
 use weft_terminal::output::{Output, with_causes};
 use weft_weave::{programs, to_weave_holder};
 
-use super::record::{Journal, Record};
+use super::record::{Journal, WeaveNetRecord};
 use super::router::reset_args;
 use super::snapshot::WeftSnapshot;
 use super::take_over::{WEAVE_PORT_PREFIX, plug_into};
@@ -48,7 +48,7 @@ pub(super) async fn undo_start(caller: &mut Caller) -> anyhow::Result<()> {
 pub(super) async fn run(
     caller: &mut Caller,
     docker: &Docker,
-    record: &Record,
+    record: &WeaveNetRecord,
     mut snapshot: WeftSnapshot,
 ) -> anyhow::Result<Vec<String>> {
     let Caller { client, output } = caller;

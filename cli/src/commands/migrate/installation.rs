@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use weft_api::{Cidr, ContainerId};
 use weft_attach::docker_client::{ContainerSettings, Docker, ListedContainer};
-use weft_attach::{Container, IFNAME};
+use weft_attach::{AttachableContainer, IFNAME};
 use weft_docker::adopt::waiting::waits;
 use weft_linux::Netlink;
 use weft_linux::container::attach::inspect;
@@ -136,7 +136,7 @@ async fn running_state(docker: &Docker, id: &ContainerId, all: &[ListedContainer
 
 /// Returns a container's addresses on the network; none if it has just ended.
 pub(super) async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
-    let Some(ns) = Container::of_id(id, Some(docker)).await.and_then(|container| container.ns) else {
+    let Some(ns) = AttachableContainer::of_id(id, Some(docker)).await.and_then(|container| container.ns) else {
         return Vec::new();
     };
     let views = inspect(&ns, IFNAME).await.unwrap_or_default();

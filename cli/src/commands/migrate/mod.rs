@@ -41,7 +41,7 @@ use weft_wire::weave::BRIDGE;
 use first_host::FirstHost;
 use installation::{Installation, open_docker};
 use plan::{Phase, Plan};
-use record::{Journal, Record};
+use record::{Journal, WeaveNetRecord};
 use settings::Settings;
 use snapshot::{WeaveSnapshot, WeftSnapshot, Workloads};
 use weave_net::ips;
@@ -195,7 +195,7 @@ async fn finish(caller: &mut Caller, dry_run: bool) -> CommandResult {
 /// Finds Weave Net, with the restart policy that it had before an interrupted run switched that off.
 async fn detect_for_take_over() -> anyhow::Result<Installation> {
     let mut installation = Installation::detect().await?;
-    if let (Some(record), Some(_)) = (Record::read()?, Journal::read()?) {
+    if let (Some(record), Some(_)) = (WeaveNetRecord::read()?, Journal::read()?) {
         installation.service.restart = record.restart;
     }
     Ok(installation)
@@ -236,7 +236,7 @@ async fn ensure_all_have_moved(client: &Client, installation: &Installation, her
 /// start from the beginning.
 async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) -> anyhow::Result<bool> {
     let is_finish = first_host.is_none();
-    let record = Record::read()?.filter(|record| record.is_first_host == is_finish);
+    let record = WeaveNetRecord::read()?.filter(|record| record.is_first_host == is_finish);
     let (record, snapshot) = match (record, Journal::read()?) {
         (None, None) => return Ok(false),
         (Some(record), Some(Journal::TakeOver(snapshot))) => {
@@ -265,7 +265,7 @@ async fn resume(caller: &mut Caller, first_host: Option<&str>, dry_run: bool) ->
     Ok(true)
 }
 
-async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: WeaveSnapshot) -> CommandResult {
+async fn complete_take_over(caller: &mut Caller, record: &WeaveNetRecord, snapshot: WeaveSnapshot) -> CommandResult {
     let docker = open_docker().await.map_err(with_advice)?;
     let moved = match take_over::run(caller, &docker, record, snapshot).await {
         // The containers would be cut off until somebody acts on the first host.
@@ -295,7 +295,7 @@ async fn complete_take_over(caller: &mut Caller, record: &Record, snapshot: Weav
 
 async fn move_back(caller: &mut Caller, dry_run: bool) -> CommandResult {
     let journal = Journal::read()?;
-    let Some(record) = Record::read()? else {
+    let Some(record) = WeaveNetRecord::read()? else {
         return undo_start(caller, journal, dry_run).await;
     };
     let docker = open_docker().await?;
@@ -329,7 +329,7 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> CommandResult {
         "Weave Net runs, but not all has come back: {}. Mend that, and run `weft migrate back` again",
         faults.join("; ")
     );
-    Record::remove()?;
+    WeaveNetRecord::remove()?;
     Journal::remove()?;
     caller.output.note("Weave Net has this host again");
     Ok(())
@@ -352,7 +352,7 @@ async fn undo_start(caller: &mut Caller, journal: Option<Journal>, dry_run: bool
     ensure!(
         network.is_none() && Installation::detect().await.is_ok(),
         "this host was not moved by `weft migrate`: there is no {}",
-        Record::path().display()
+        WeaveNetRecord::path().display()
     );
     if !dry_run {
         Journal::remove()?;

@@ -15,7 +15,7 @@ use weft_weave::programs;
 
 use super::boot::{self, Boot};
 use super::installation::{Installation, Member, State, container_ids, members};
-use super::record::Record;
+use super::record::WeaveNetRecord;
 use super::settings::{FlagOutcome, Settings};
 use super::snapshot::Workloads;
 use super::{BRIDGE, addresses, names, take_over};
@@ -94,7 +94,7 @@ impl Plan {
     }
 
     /// Plans `back` on a host that has moved. Until `finish`, the first host bridges the two networks.
-    pub(super) async fn of_back(record: &Record, residents: &Workloads, has_bridging_host: bool) -> Self {
+    pub(super) async fn of_back(record: &WeaveNetRecord, residents: &Workloads, has_bridging_host: bool) -> Self {
         let mut plan = Self::default();
         plan.add("container", &record.container, "is started again");
         let daemon = Daemon::from(Path::new(DOCKER_SOCKET));

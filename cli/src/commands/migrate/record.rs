@@ -1,7 +1,8 @@
 //! The two files that a migration keeps beside the router's state.
 //!
-//! The [`Record`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`] holds
-//! what an unfinished step still needs, since the router that it was read from may be gone when the step is run again.
+//! The [`WeaveNetRecord`] holds what `back` must restore, and stays for as long as the host runs weft. The [`Journal`]
+//! holds what an unfinished step still needs, since the router that it was read from may be gone when the step is run
+//! again.
 //!
 //! Invariant: a step writes the journal before it touches a router or a link, and removes it once its own check has passed.
 
@@ -24,7 +25,7 @@ const RECORD_FILE: &str = "weave-net.json";
 
 /// Weave Net's setup on this host before the move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct WeaveNetRecord {
     /// The name of the container with Weave Net's router.
     pub(super) container: String,
     /// The Docker restart policy of Weave Net's container.
@@ -59,7 +60,7 @@ pub(super) enum Journal {
     Back(WeftSnapshot),
 }
 
-impl Record {
+impl WeaveNetRecord {
     /// Reads the record; returns `None` if this host was not moved.
     pub(super) fn read() -> anyhow::Result<Option<Self>> {
         read(RECORD_FILE)
@@ -141,7 +142,7 @@ mod tests {
     fn the_record_of_release_0_2_0_is_read() {
         let released = r#"{"container": "weave", "restart": "always", "exposed": ["10.32.0.1/12"],
             "boot": {"disables_theirs": true, "enables_ours": false}, "programs": ["/usr/local/bin/weave"]}"#;
-        let record: Record = serde_json::from_str(released).unwrap();
+        let record: WeaveNetRecord = serde_json::from_str(released).unwrap();
         assert_eq!(record.exposed, ["10.32.0.1/12".parse().unwrap()]);
         assert!(record.boot.disables_theirs && record.unmasqueraded.is_empty() && !record.is_first_host);
     }

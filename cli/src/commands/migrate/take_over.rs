@@ -26,7 +26,7 @@ use weft_weave::programs;
 
 use super::boot::Boot;
 use super::installation::Installation;
-use super::record::{Journal, Record};
+use super::record::{Journal, WeaveNetRecord};
 use super::settings::Settings;
 use super::snapshot::WeaveSnapshot;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
@@ -65,7 +65,7 @@ pub(super) async fn prepare(
     installation: &Installation,
     settings: &Settings,
     first_host: Option<String>,
-) -> anyhow::Result<(Record, WeaveSnapshot)> {
+) -> anyhow::Result<(WeaveNetRecord, WeaveSnapshot)> {
     settings.write()?;
     if let Err(error) = set_up_docker(&caller.client).await {
         caller.output.note(&format!(
@@ -73,7 +73,7 @@ pub(super) async fn prepare(
             with_causes(&error)
         ));
     }
-    let record = Record {
+    let record = WeaveNetRecord {
         container: installation.container.clone(),
         restart: installation.service.restart.clone(),
         exposed: installation.exposed.clone(),
@@ -93,7 +93,7 @@ pub(super) async fn prepare(
 pub(super) async fn run(
     caller: &mut Caller,
     docker: &Docker,
-    record: &Record,
+    record: &WeaveNetRecord,
     mut snapshot: WeaveSnapshot,
 ) -> anyhow::Result<MoveResult> {
     let Caller { client, output } = caller;
@@ -159,7 +159,12 @@ pub(super) async fn run(
     Ok(MoveResult { containers: adopted.containers, faults })
 }
 
-async fn stop_routers(client: &Client, docker: &Docker, record: &Record, is_first_host: bool) -> anyhow::Result<()> {
+async fn stop_routers(
+    client: &Client,
+    docker: &Docker,
+    record: &WeaveNetRecord,
+    is_first_host: bool,
+) -> anyhow::Result<()> {
     let stop_weft = async { if is_first_host { first_host::leave(client).await } else { Ok(()) } };
     let (weave_stopped, weft_stopped) =
         tokio::join!(docker.stop(&record.container, WEAVE_STOP_TIMEOUT_SECS), stop_weft);
@@ -168,7 +173,7 @@ async fn stop_routers(client: &Client, docker: &Docker, record: &Record, is_firs
 }
 
 /// Frees what weft needs: the name and the addresses of Weave Net's bridge, and the port of its fast datapath.
-async fn set_aside(links: &Netlink, record: &Record, port: u16) -> anyhow::Result<()> {
+async fn set_aside(links: &Netlink, record: &WeaveNetRecord, port: u16) -> anyhow::Result<()> {
     if ownership::is_ours(links, BRIDGE).await? == Some(false) {
         for cidr in &record.exposed {
             remove_address(links, BRIDGE, cidr.addr()).await?;
@@ -222,7 +227,7 @@ pub(super) async fn plug_into(links: &Netlink, bridge: &str, ports: &BTreeSet<St
 }
 
 /// Gives the host its addresses on weft's bridge, masqueraded as they were under Weave Net.
-async fn expose_again(client: &Client, record: &Record) -> anyhow::Result<()> {
+async fn expose_again(client: &Client, record: &WeaveNetRecord) -> anyhow::Result<()> {
     for cidr in &record.exposed {
         let masquerade = if record.unmasqueraded.contains(cidr) { Masquerade::Nobody } else { Masquerade::Everybody };
         expose(client, &[AddressSpec::Exact(*cidr)], None, masquerade).await?;

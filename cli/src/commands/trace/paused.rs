@@ -1,7 +1,7 @@
 //! Paused containers, whose kernel accepts connections that no program answers.
 
 use weft_api::Client;
-use weft_api::directory::Container;
+use weft_api::directory::DirectoryContainer;
 use weft_api::service::PAUSED_LABEL;
 use weft_api::survey::Place;
 use weft_terminal::caller::CommandResult;
@@ -10,7 +10,7 @@ use super::steps::blocked;
 
 /// The paused containers of all hosts.
 #[derive(Debug)]
-pub(super) struct Paused(Vec<Container>);
+pub(super) struct Paused(Vec<DirectoryContainer>);
 
 impl Paused {
     /// Asks all hosts for their paused containers, since only a container's own host has all its labels.
@@ -28,7 +28,7 @@ impl Paused {
             .iter()
             .find(|container| container.peer == place.peer && container.addresses.contains(&place.address))
         {
-            Some(Container { name, .. }) => blocked(
+            Some(DirectoryContainer { name, .. }) => blocked(
                 &place.nickname,
                 format!("{name} is paused, so it answers no request: `docker unpause` resumes it"),
             ),

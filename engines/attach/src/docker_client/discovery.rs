@@ -1,7 +1,7 @@
 //! Picks from Docker's answers what the discovery socket may show.
 
 use serde_json::{Map, Value};
-use weft_api::discovery::{Container, Local};
+use weft_api::discovery::{DiscoveryContainer, Local};
 
 use super::model::ContainerSummary;
 use super::{Docker, DockerError, health, parse_cidr, published_port};
@@ -20,8 +20,8 @@ impl Docker {
     }
 }
 
-pub(super) fn describe(summary: &ContainerSummary) -> Container {
-    let mut container = Container::default();
+pub(super) fn describe(summary: &ContainerSummary) -> DiscoveryContainer {
+    let mut container = DiscoveryContainer::default();
     let mut local = Local::default();
     container.image.clone_from(&summary.image);
     container.created = summary.created;

@@ -119,7 +119,7 @@ pub struct ListedContainer {
     /// The container's part in a Compose project.
     pub replica: Option<Replica>,
     /// What discovery shows of the container.
-    pub description: weft_api::discovery::Container,
+    pub description: weft_api::discovery::DiscoveryContainer,
     /// True if the container mounts the discovery socket.
     pub uses_discovery: bool,
     /// The weft service that the container's labels declare.

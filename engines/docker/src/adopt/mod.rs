@@ -16,7 +16,9 @@ use weft_api::{Client, ContainerId};
 use weft_attach::calls::{add_name, remove_names};
 use weft_attach::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, endpoint_names_id};
 use weft_attach::names::of_container;
-use weft_attach::{AddressSpec, AttachError, AttachOptions, Container, IFNAME, Target, addresses_of, attach_found};
+use weft_attach::{
+    AddressSpec, AttachError, AttachOptions, AttachableContainer, IFNAME, Target, addresses_of, attach_found,
+};
 use weft_linux::container::attach::inspect;
 
 use crate::driver::{adopt_endpoint, host_end};
@@ -79,7 +81,7 @@ async fn adopt_container(
     if docker.container_settings(id.as_str()).await.ok()??.namespace_owner().is_some() {
         return None;
     }
-    let container = Container::of_id(id, Some(docker)).await?;
+    let container = AttachableContainer::of_id(id, Some(docker)).await?;
     let name = container.docker.as_ref()?.name.clone();
     let result = adopt_interface(router, &name, &container, multicast_route).await;
     Some((name, result))
@@ -149,7 +151,7 @@ pub async fn endpoints_by_port() -> Result<BTreeMap<String, String>, DockerError
 async fn adopt_interface(
     router: &Client,
     name: &str,
-    container: &Container,
+    container: &AttachableContainer,
     multicast_route: bool,
 ) -> Result<bool, AttachError> {
     let Some(ns) = &container.ns else {

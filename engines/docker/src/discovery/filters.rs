@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use regex_lite::Regex;
 use serde::Deserialize;
-use weft_api::discovery::Container;
+use weft_api::discovery::DiscoveryContainer;
 
 use super::view::short_name;
 
 /// A test of a container, and of the action of an event about it.
-type Test = Box<dyn Fn(&Container, &str) -> bool + Send + Sync>;
+type Test = Box<dyn Fn(&DiscoveryContainer, &str) -> bool + Send + Sync>;
 
 /// Groups of tests. A container must pass one test of each group.
 pub(super) struct Filters(Vec<Vec<Test>>);
@@ -43,7 +43,7 @@ impl Filters {
         Ok(Self(groups))
     }
 
-    pub(super) fn admit(&self, container: &Container, action: &str) -> bool {
+    pub(super) fn admit(&self, container: &DiscoveryContainer, action: &str) -> bool {
         self.0.iter().all(|group| group.iter().any(|test| test(container, action)))
     }
 }

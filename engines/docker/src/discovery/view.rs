@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft_api::discovery::{Container, Listing};
+use weft_api::discovery::{DiscoveryContainer, Listing};
 use weft_api::policy::NAMESPACE_LABEL;
 
 /// All containers of the client's host, and those of other hosts that share a network with the client.
@@ -13,19 +13,19 @@ use weft_api::policy::NAMESPACE_LABEL;
 pub(super) struct View {
     /// The version of the listing that the view was made from.
     pub(super) version: u64,
-    pub(super) containers: BTreeMap<String, Container>,
+    pub(super) containers: BTreeMap<String, DiscoveryContainer>,
     /// The ids that the networks have on this host, by name.
     network_ids: BTreeMap<String, String>,
 }
 
 /// Finds the local container with this network namespace.
-pub(super) fn client(listing: &Listing, namespace: u64) -> Option<&Container> {
+pub(super) fn client(listing: &Listing, namespace: u64) -> Option<&DiscoveryContainer> {
     let mut all = listing.containers.iter().map(|(container, _)| container);
     all.find(|container| container.local.as_ref().is_some_and(|local| local.namespace == Some(namespace)))
 }
 
 impl View {
-    pub(super) fn new(listing: &Listing, client: Option<&Container>) -> Self {
+    pub(super) fn new(listing: &Listing, client: Option<&DiscoveryContainer>) -> Self {
         let mut view = Self { version: listing.version, ..Self::default() };
         for (container, _) in &listing.containers {
             if let Some(local) = &container.local {
@@ -61,14 +61,14 @@ impl View {
     }
 
     /// Finds a container by its id, its name or the start of its id. Of several with one name, the local one counts.
-    pub(super) fn find(&self, text: &str) -> Option<&Container> {
+    pub(super) fn find(&self, text: &str) -> Option<&DiscoveryContainer> {
         let named = self.containers.values().filter(|container| short_name(container) == text);
         let found = self.containers.get(text).or_else(|| named.min_by_key(|container| container.local.is_none()));
         found.or_else(|| self.containers.values().find(|container| container.id.starts_with(text)))
     }
 
     /// Returns a container as `GET /containers/json` lists it.
-    pub(super) fn summary(&self, container: &Container) -> Value {
+    pub(super) fn summary(&self, container: &DiscoveryContainer) -> Value {
         let mut ports = Vec::new();
         for port @ (number, protocol) in &container.ports {
             let bindings = bindings(container, port);
@@ -92,7 +92,7 @@ impl View {
     }
 
     /// Returns a container as `GET /containers/ID/json` describes it.
-    pub(super) fn details(&self, container: &Container) -> Value {
+    pub(super) fn details(&self, container: &DiscoveryContainer) -> Value {
         let mut ports = BTreeMap::new();
         for port @ (number, protocol) in &container.ports {
             let bindings = bindings(container, port).into_iter();
@@ -114,11 +114,13 @@ impl View {
 
     /// Returns what has happened to containers since an earlier view. Any other change than that of its health counts
     /// as a start, since that makes clients read the container again.
-    pub(super) fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(String, &'a Container)> {
+    pub(super) fn changes_since<'a>(&'a self, earlier: &'a Self) -> Vec<(String, &'a DiscoveryContainer)> {
         let mut changes = Vec::new();
         for id in BTreeSet::from_iter(earlier.containers.keys().chain(self.containers.keys())) {
             changes.push(match (earlier.containers.get(id), self.containers.get(id)) {
-                (Some(old), Some(new @ Container { health: Some(health), .. })) if old.health != new.health => {
+                (Some(old), Some(new @ DiscoveryContainer { health: Some(health), .. }))
+                    if old.health != new.health =>
+                {
                     (format!("health_status: {health}"), new)
                 }
                 (old, Some(new)) if old != Some(new) => ("start".to_owned(), new),
@@ -129,7 +131,7 @@ impl View {
         changes
     }
 
-    fn networks(&self, container: &Container) -> Value {
+    fn networks(&self, container: &DiscoveryContainer) -> Value {
         let mut networks = json!({});
         for (name, addresses) in &container.networks {
             let network = &mut networks[name];
@@ -145,7 +147,7 @@ impl View {
 }
 
 /// Returns a line of `GET /events`.
-pub(super) fn event(action: &str, container: &Container, time: Duration) -> String {
+pub(super) fn event(action: &str, container: &DiscoveryContainer, time: Duration) -> String {
     let mut attributes = json!(container.labels);
     attributes["name"] = short_name(container).into();
     attributes["image"] = container.image.as_str().into();
@@ -157,11 +159,11 @@ pub(super) fn event(action: &str, container: &Container, time: Duration) -> Stri
     format!("{event}\n")
 }
 
-pub(super) fn short_name(container: &Container) -> &str {
+pub(super) fn short_name(container: &DiscoveryContainer) -> &str {
     container.name.trim_start_matches('/')
 }
 
-fn bindings(container: &Container, port: &(u16, String)) -> Vec<SocketAddr> {
+fn bindings(container: &DiscoveryContainer, port: &(u16, String)) -> Vec<SocketAddr> {
     let published = container.local.iter().flat_map(|local| &local.published);
     published.filter(|(exposed, _)| exposed == port).map(|(_, at)| *at).collect()
 }

@@ -11,7 +11,7 @@ use weft_linux::net::netns::NetNs;
 use weft_linux::system::file_lease::FileLease;
 
 use crate::files::read_json;
-use crate::runtime::record::Record;
+use crate::runtime::record::DockerdRecord;
 
 /// A file that dockerd keeps open, relative to its data folder.
 const DATABASE: &str = "volumes/metadata.db";
@@ -29,7 +29,7 @@ pub(crate) struct Dockerd {
 #[derive(Debug)]
 pub(super) struct Starting {
     pub(super) id: String,
-    pub(super) record: Record,
+    pub(super) record: DockerdRecord,
 }
 
 /// The part of runc's `state.json` that leads to the container's namespace.
@@ -73,7 +73,7 @@ impl Dockerd {
         if !is_held_by_runc && (of_runc.join("state.json").exists() || !self.has_mounted(&id)) {
             return None;
         }
-        let record = Record::read(&self.folder(&id), &id)?;
+        let record = DockerdRecord::read(&self.folder(&id), &id)?;
         (is_held_by_runc || !record.is_running).then_some(Starting { id, record })
     }
 

@@ -44,7 +44,7 @@ pub(super) struct Zone {
 
 /// A container whose queries are forwarded.
 #[derive(Debug)]
-pub(super) struct Container {
+pub(super) struct ForwardedContainer {
     ns: Arc<NetNs>,
     sandbox: watch::Receiver<Sandbox>,
     zone: watch::Receiver<Option<Zone>>,
@@ -54,14 +54,14 @@ pub(super) struct Container {
 
 /// One query of a container.
 struct Query<'a> {
-    container: &'a Container,
+    container: &'a ForwardedContainer,
     client: &'a LocalClient,
     resolver: Ipv4Addr,
     bytes: &'a [u8],
     transport: Transport,
 }
 
-impl Container {
+impl ForwardedContainer {
     pub(super) fn new(
         ns: Arc<NetNs>,
         sandbox: watch::Receiver<Sandbox>,

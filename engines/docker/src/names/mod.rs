@@ -36,7 +36,7 @@ use weft_linux::container::sandboxes::{Sandbox, Sandboxes};
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::{executor, priority};
 
-use self::choice::{Container, Zone};
+use self::choice::{ForwardedContainer, Zone};
 use crate::watch::LocalNames;
 
 /// A handle to the thread that forwards containers' DNS queries.
@@ -175,7 +175,7 @@ async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
         () = &mut gone => return,
     };
     drop(shared.takeover);
-    let container = Arc::new(Container::new(ns.clone(), sandbox, shared.zone, shared.local_names));
+    let container = Arc::new(ForwardedContainer::new(ns.clone(), sandbox, shared.zone, shared.local_names));
     tokio::select! {
         error = serving::serve(container, udp, tcp, shared.permits) => warn!(%error, "a container's queries cannot be read"),
         () = gone => {}

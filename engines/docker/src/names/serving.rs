@@ -14,11 +14,11 @@ use weft_linux::sockets::udp::set_receive_buffer;
 use weft_queries::QUERY_BUFFER_SIZE;
 use weft_queries::tcp::{read_message, write_message};
 
-use super::choice::Container;
+use super::choice::ForwardedContainer;
 
 /// Serves the sockets for ever, unless they cannot be registered.
 pub(super) async fn serve(
-    container: Arc<Container>,
+    container: Arc<ForwardedContainer>,
     udp: std::net::UdpSocket,
     tcp: std::net::TcpListener,
     permits: Arc<Semaphore>,
@@ -76,7 +76,7 @@ fn spawn_limited(
     });
 }
 
-async fn serve_connection(container: Arc<Container>, mut stream: TcpStream) -> io::Result<()> {
+async fn serve_connection(container: Arc<ForwardedContainer>, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     loop {
         let query = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await??;

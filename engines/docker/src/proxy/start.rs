@@ -8,7 +8,7 @@ use tracing::{debug, warn};
 use weft_api::interface::InterfaceOptions;
 use weft_attach::docker_client::model::ContainerDetails;
 use weft_attach::docker_client::{self, DaemonError};
-use weft_attach::{AttachOptions, Container, Target, attach_found};
+use weft_attach::{AttachOptions, AttachableContainer, Target, attach_found};
 use weft_linux::net::netns::NetNs;
 
 use super::create::ATTACH_LABEL;
@@ -68,7 +68,7 @@ impl Proxy {
             return Ok(());
         };
         let target = Target::Docker(details.names.name.clone());
-        let container = Container { id: details.id, ns: Some(ns), docker: Some(details.names) };
+        let container = AttachableContainer { id: details.id, ns: Some(ns), docker: Some(details.names) };
         let multicast_route = !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE);
         let options = AttachOptions {
             timeout: Some(address_timeout(&self.router.network().await?)),

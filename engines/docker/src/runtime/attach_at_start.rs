@@ -13,13 +13,13 @@ use weft_api::interface::InterfaceOptions;
 use weft_api::types::Network;
 use weft_api::{CallError, Client, ContainerId};
 use weft_attach::docker_client::{Docker, is_generated_name};
-use weft_attach::{AttachOptions, Container, DockerNames, Target, attach_found, has_plugin_interface};
+use weft_attach::{AttachOptions, AttachableContainer, DockerNames, Target, attach_found, has_plugin_interface};
 use weft_linux::net::netns::NetNs;
 
 use super::bundle::{Bundle, addresses, network};
 use super::files::{self, HOSTS, RESOLV_CONF};
 use super::hosts::with_own_name;
-use super::record::{DockerNetwork, Record};
+use super::record::{DockerNetwork, DockerdRecord};
 use super::resolv_conf::with_resolver;
 use crate::driver_name::is_our_driver;
 
@@ -45,7 +45,7 @@ pub(super) struct State {
 /// Attaches a container with the addresses, network and names that its OCI bundle and Docker's records specify.
 pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::Result<()> {
     let bundle = Bundle::open(&state.bundle)?;
-    let record = Record::of(Some(&bundle), &state.id);
+    let record = DockerdRecord::of(Some(&bundle), &state.id);
     let pid = state.pid.ok_or_else(|| anyhow!("the container has exited"))?;
     let ns = NetNs::of_pid(pid).map_err(|error| anyhow!("cannot open the container's network namespace: {error}"))?;
     let addresses = addresses(bundle.weft_cidr())?;
@@ -55,7 +55,7 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
         return Ok(());
     }
 
-    let container = Container {
+    let container = AttachableContainer {
         id: ContainerId::new(&state.id)?,
         ns: Some(ns),
         docker: match &record {
@@ -95,14 +95,14 @@ pub(super) fn rewrite_hosts_before_start(bundle: &Path, id: &str) {
     };
     let addresses: Vec<_> = addresses.split(' ').filter_map(|word| word.parse().ok()).collect();
     if let Ok(bundle) = Bundle::open(bundle)
-        && let Some(record) = Record::of(Some(&bundle), id)
+        && let Some(record) = DockerdRecord::of(Some(&bundle), id)
     {
         add_own_name_to_hosts(&bundle, &record, &addresses);
     }
 }
 
 /// Returns whether weft's Docker plugin has attached the container or is going to.
-async fn on_plugin_network(client: &Client, record: Option<&Record>, ns: &NetNs) -> anyhow::Result<bool> {
+async fn on_plugin_network(client: &Client, record: Option<&DockerdRecord>, ns: &NetNs) -> anyhow::Result<bool> {
     if has_plugin_interface(ns).await {
         return Ok(true);
     }
@@ -156,7 +156,7 @@ fn names_from_hostname(hostname: &str, id: &str) -> DockerNames {
 /// Points the container's `resolv.conf` at weft's resolver, unless the user chose name servers or the container is on a
 /// user-defined network, where Docker's own resolver answers. A failure is only reported: the container can still reach
 /// others by address.
-fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
+fn point_at_resolver(bundle: &Bundle, record: &DockerdRecord, network: &Network) {
     let (Some(resolver), Some(domain)) = (network.dns, &network.domain) else {
         return;
     };
@@ -175,7 +175,7 @@ fn point_at_resolver(bundle: &Bundle, record: &Record, network: &Network) {
 }
 
 /// Makes the container's own name resolve to its address on the network, unless that is disabled.
-fn add_own_name_to_hosts(bundle: &Bundle, record: &Record, addresses: &[IpAddr]) {
+fn add_own_name_to_hosts(bundle: &Bundle, record: &DockerdRecord, addresses: &[IpAddr]) {
     if bundle.keeps_hosts() {
         return;
     }

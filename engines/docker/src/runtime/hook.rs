@@ -24,7 +24,7 @@ use weft_rules::policy;
 use super::attach_at_start::{State, attach_container, failed_call, is_absence};
 use super::bundle::{ATTACH, Bundle, FREE};
 use super::late;
-use super::record::Record;
+use super::record::DockerdRecord;
 
 /// Runs a hook. The arguments are the hook's name and, optionally, the path of the router's socket.
 pub fn run(arguments: &[OsString]) -> ExitCode {
@@ -88,7 +88,7 @@ async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
 async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     late::forget(client.socket(), &state.id);
     let bundle = Bundle::open(&state.bundle).ok();
-    let record = Record::of(bundle.as_ref(), &state.id);
+    let record = DockerdRecord::of(bundle.as_ref(), &state.id);
     let container = ContainerId::new(&state.id)?;
     let request = match record.filter(|record| !record.auto_remove) {
         Some(record) => {

@@ -23,7 +23,7 @@ use crate::files::read_json;
 
 /// A container's settings, read from dockerd's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct DockerdRecord {
     /// dockerd's directory for the container.
     pub(super) folder: PathBuf,
     pub(crate) names: DockerNames,
@@ -52,7 +52,7 @@ pub(crate) struct DockerNetwork {
     pub(crate) id: String,
 }
 
-impl Record {
+impl DockerdRecord {
     /// Reads dockerd's files about a container. The bundle's mounts show their directory; otherwise the default is
     /// used.
     pub(super) fn of(bundle: Option<&Bundle>, id: &str) -> Option<Self> {
@@ -153,7 +153,7 @@ mod tests {
     const SERVICE: &str = "com.docker.compose.service";
     const ID: &str = "1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f1f0e9c2b7a5d4e3f";
 
-    fn read(config: &Value, host: &Value) -> Option<Record> {
+    fn read(config: &Value, host: &Value) -> Option<DockerdRecord> {
         let dir = tempfile::TempDir::new().unwrap();
         let container = dir.path().join(ID);
         fs::create_dir(&container).unwrap();
@@ -162,7 +162,7 @@ mod tests {
         let mount = json!({ "destination": RESOLV_CONF, "source": container.join("resolv.conf") });
         let bundle = json!({ "mounts": [mount] });
         fs::write(dir.path().join("config.json"), bundle.to_string()).unwrap();
-        let mut record = Record::of(Some(&Bundle::open(dir.path()).unwrap()), ID)?;
+        let mut record = DockerdRecord::of(Some(&Bundle::open(dir.path()).unwrap()), ID)?;
         assert_eq!(record.folder, container);
         record.folder = PathBuf::new();
         Some(record)
@@ -184,7 +184,7 @@ mod tests {
             } },
         });
         let host = json!({ "AutoRemove": true, "Dns": [], "DnsSearch": ["example.org"] });
-        let expected = Record {
+        let expected = DockerdRecord {
             folder: PathBuf::new(),
             own_names: vec![ID[..12].to_owned()],
             networks: vec![network("gone", ""), network("shop", "e4cd")],
@@ -217,6 +217,6 @@ mod tests {
         assert_eq!(record.networks, [network("shop", "")]);
         assert!(record.own_names.is_empty());
         assert_eq!(read(&json!({ "Name": 7 }), &json!({})), None);
-        assert_eq!(Record::of(None, "no-such-container"), None);
+        assert_eq!(DockerdRecord::of(None, "no-such-container"), None);
     }
 }

@@ -6,14 +6,14 @@ use std::os::unix::fs::MetadataExt;
 
 use tracing::debug;
 use weft_api::Client;
-use weft_api::discovery::{Container, Report, SOCKET};
+use weft_api::discovery::{DiscoveryContainer, Report, SOCKET};
 use weft_attach::docker_client::ListedContainer;
 
 use super::inventory::Inventory;
 
 /// The containers that the router has, by id; `None` if that is not known.
 #[derive(Debug, Default)]
-pub(super) struct Reported(Option<BTreeMap<String, Container>>);
+pub(super) struct Reported(Option<BTreeMap<String, DiscoveryContainer>>);
 
 impl Reported {
     pub(super) async fn reconcile(&mut self, router: &Client, containers: &[ListedContainer], inventory: &Inventory) {
@@ -35,7 +35,7 @@ impl Reported {
     }
 }
 
-fn describe(listed: &ListedContainer, inventory: &Inventory) -> Container {
+fn describe(listed: &ListedContainer, inventory: &Inventory) -> DiscoveryContainer {
     let mut container = listed.description.clone();
     container.id = listed.id.to_string();
     container.name.clone_from(&listed.name);

@@ -19,7 +19,7 @@ use weft_api::monitoring::Problem;
 use weft_api::project::project_of;
 use weft_api::service::{self as api, BALANCE_LABEL, NAME_LABEL, PORTS_LABEL, PROJECT_LABEL, SUBNET_LABEL};
 use weft_gossip::Kind;
-use weft_rules::policy::{Container, Labels};
+use weft_rules::policy::{Labels, PolicyContainer};
 use weft_rules::service::{Service, check};
 use weft_wire::PeerName;
 
@@ -146,7 +146,7 @@ impl DeclaredServices {
     fn declarations<'a>(
         &mut self,
         us: PeerName,
-        containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
+        containers: impl Iterator<Item = (PeerName, &'a Arc<PolicyContainer>)>,
         added: &impl AddedNames,
     ) -> Vec<Declaration<'a>> {
         let mut by_name = BTreeMap::<&str, BTreeMap<&str, Declarers<'_>>>::new();
@@ -205,7 +205,7 @@ impl DeclaredServices {
     pub(super) fn find_running<'a>(
         &mut self,
         us: PeerName,
-        containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
+        containers: impl Iterator<Item = (PeerName, &'a Arc<PolicyContainer>)>,
         added: &impl AddedNames,
         allocator: &mut impl Allocator,
     ) -> RunningServices {
@@ -544,11 +544,11 @@ mod tests {
         let record = ServiceRecord { addresses: addresses.clone(), hosts: [US].into(), ..ServiceRecord::default() };
         state.service_records.insert("web".to_owned(), record);
         let of_project = |project: Option<&str>, addr: [u8; 4]| {
-            let mut changed = Container::clone(&container("80", Some("10.32.0.4/12")));
+            let mut changed = PolicyContainer::clone(&container("80", Some("10.32.0.4/12")));
             let labels = changed.labels.as_mut().unwrap();
             labels.remove(PROJECT_LABEL);
             labels.extend(project.map(|project| (PROJECT_LABEL.to_owned(), project.to_owned())));
-            Arc::new(Container { addresses: vec![addr.into()], ..changed })
+            Arc::new(PolicyContainer { addresses: vec![addr.into()], ..changed })
         };
         let blog = of_project(Some("blog"), [172, 16, 0, 1]);
         let shop = of_project(Some("shop"), [10, 32, 0, 1]);
@@ -567,11 +567,11 @@ mod tests {
         }
     }
 
-    fn container(ports: &str, addresses: Option<&str>) -> Arc<Container> {
+    fn container(ports: &str, addresses: Option<&str>) -> Arc<PolicyContainer> {
         let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, ports), (PROJECT_LABEL, "")]
             .into_iter()
             .chain(addresses.map(|addresses| (ADDRESSES_LABEL, addresses)));
-        Arc::new(Container {
+        Arc::new(PolicyContainer {
             labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
             addresses: vec![[10, 32, 0, 1].into()],
             port: None,
@@ -581,7 +581,7 @@ mod tests {
     #[test]
     fn peers_adopt_the_lowest_address_of_a_declared_service() {
         let mut declared = DeclaredServices::default();
-        let mut address = |local: &[Arc<Container>], remote: &[Arc<Container>], free| {
+        let mut address = |local: &[Arc<PolicyContainer>], remote: &[Arc<PolicyContainer>], free| {
             let all =
                 local.iter().map(|container| (US, container)).chain(remote.iter().map(|container| (THEM, container)));
             Some(declared.find_running(US, all, &NoneAdded, &mut Fixed(free)).get("web")?.addresses[0].to_string())

@@ -12,7 +12,7 @@ use super::members::Query;
 use crate::PolicyRules;
 use crate::nft::{Chain, Name, Rule, Set, Table, Type, Verdict};
 use crate::policy::manifest::Tier;
-use crate::policy::{Container, ContainerList, Direction, Host, Namespaces, Policy};
+use crate::policy::{ContainerList, Direction, Host, Namespaces, Policy, PolicyContainer};
 
 /// The unique key of a policy in the table: its id, followed by a number if an earlier policy has the same id. A policy
 /// from Kubernetes can share its id with one of weft's own.
@@ -39,13 +39,13 @@ pub(super) struct Isolation {
 
 #[derive(Debug)]
 struct LocalContainer {
-    container: Arc<Container>,
+    container: Arc<PolicyContainer>,
     /// The policies that select the container.
     policies: BTreeSet<PolicyKey>,
 }
 
 impl Isolation {
-    pub(super) fn update(&mut self, rules: &PolicyRules, touched: &[Arc<Container>], hasher: &RandomState) {
+    pub(super) fn update(&mut self, rules: &PolicyRules, touched: &[Arc<PolicyContainer>], hasher: &RandomState) {
         let mut changed = self.update_policies(&rules.policies);
         if mem::replace(&mut self.namespaces, rules.namespaces.clone()) != rules.namespaces {
             let of_cluster = self.by_key.iter().filter(|(_, policy)| policy.id.is_of_cluster());
@@ -126,7 +126,7 @@ impl Isolation {
     }
 
     /// Returns whether the policy with this key exists and selects a container.
-    fn selects(&self, key: &PolicyKey, container: &Container) -> bool {
+    fn selects(&self, key: &PolicyKey, container: &PolicyContainer) -> bool {
         self.by_key.get(key).is_some_and(|policy| selects(policy, container, &self.namespaces))
     }
 
@@ -274,6 +274,6 @@ impl Isolation {
 }
 
 /// Returns whether a policy selects a container. No policy selects one whose labels are unknown.
-fn selects(policy: &Policy, container: &Container, namespaces: &Namespaces) -> bool {
+fn selects(policy: &Policy, container: &PolicyContainer, namespaces: &Namespaces) -> bool {
     container.labels.as_ref().is_some_and(|labels| policy.selects(labels, namespaces))
 }

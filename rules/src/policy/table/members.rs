@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use crate::nft::{Ip, Key, Name, Set, Type, Value};
 use crate::policy::container::{PeerSelector, named_port};
-use crate::policy::{Container, ContainerList, Namespaces, PolicyProtocol};
+use crate::policy::{ContainerList, Namespaces, PolicyContainer, PolicyProtocol};
 
 /// A query over all containers, whose result is the content of one nftables set.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -40,7 +40,7 @@ impl Query {
     }
 
     /// Returns whether a container has elements in the query's set.
-    pub(super) fn has(&self, container: &Container, namespaces: &Namespaces) -> bool {
+    pub(super) fn has(&self, container: &PolicyContainer, namespaces: &Namespaces) -> bool {
         !self.keys(container, namespaces).is_empty()
     }
 
@@ -58,7 +58,7 @@ impl Query {
     }
 
     /// Returns the elements that one container contributes to the query's set.
-    fn keys(&self, container: &Container, namespaces: &Namespaces) -> Vec<Key> {
+    fn keys(&self, container: &PolicyContainer, namespaces: &Namespaces) -> Vec<Key> {
         let Some(labels) = &container.labels else {
             return Vec::new();
         };
@@ -89,6 +89,6 @@ impl Query {
 }
 
 /// Returns a container's addresses of one IP version.
-fn addresses_of(container: &Container, ip: Ip) -> impl Iterator<Item = Value> {
+fn addresses_of(container: &PolicyContainer, ip: Ip) -> impl Iterator<Item = Value> {
     container.addresses.iter().copied().filter(move |addr| Ip::of(*addr) == ip).map(Value::from)
 }

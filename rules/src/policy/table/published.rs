@@ -22,7 +22,7 @@ use super::blocks::to_range;
 use crate::nft::Field::{CtStatus, Daddr, DaddrType, Dport, Iifname, Saddr};
 use crate::nft::{Chain, Family, Hook, Ip, LOCAL, Rule, Table, TableId};
 use crate::policy::verdicts::clients::Clients;
-use crate::policy::{Container, Namespaces, Policy, compile};
+use crate::policy::{Namespaces, Policy, PolicyContainer, compile};
 
 /// The id of the table that judges the clients of Docker's published ports.
 pub const PUBLISHED_TABLE: TableId = TableId::new(Family::Inet, "weft_published");
@@ -42,7 +42,7 @@ pub struct PublishedRules {
     /// The labels of Kubernetes namespaces.
     pub namespaces: Arc<Namespaces>,
     /// The local containers that have published ports, each with the addresses of all its interfaces.
-    pub containers: Vec<(Container, Vec<PortRange>)>,
+    pub containers: Vec<(PolicyContainer, Vec<PortRange>)>,
 }
 
 impl PublishedRules {

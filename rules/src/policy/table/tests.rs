@@ -21,8 +21,8 @@ fn addresses(n: u16) -> [IpAddr; 2] {
     [[10, 32, high, low].into(), [0xfd57, 0, 0, 0, 0, 0, 0, n].into()]
 }
 
-fn container(n: u16, text: Option<&str>, is_local: bool) -> Arc<Container> {
-    Arc::new(Container {
+fn container(n: u16, text: Option<&str>, is_local: bool) -> Arc<PolicyContainer> {
+    Arc::new(PolicyContainer {
         labels: text.map(labels),
         addresses: addresses(n).into(),
         port: is_local.then(|| format!("weftpl{n}")),
@@ -38,7 +38,7 @@ fn app(name: &str) -> Json {
     json!({ "matchLabels": { "app": name } })
 }
 
-fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> PolicyRules {
+fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<PolicyContainer>>) -> PolicyRules {
     let mut rules = PolicyRules { policies, containers: containers.into(), ..PolicyRules::default() };
     let interfaces = rules.containers.iter().filter_map(|container| {
         let port = container.port.clone()?;
@@ -218,7 +218,7 @@ impl Frame<'_> {
 
 /// Compares the table with [`compile`] for each local container, half of a flow, peer and port.
 fn assert_same_verdicts(table: &Table, rules: &PolicyRules) {
-    let containers: Vec<Container> = rules.containers.iter().map(|container| (**container).clone()).collect();
+    let containers: Vec<PolicyContainer> = rules.containers.iter().map(|container| (**container).clone()).collect();
     let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
     let ports =
         [(PolicyProtocol::Tcp, 80), (PolicyProtocol::Tcp, 81), (PolicyProtocol::Udp, 53), (PolicyProtocol::Udp, 54)];
@@ -253,7 +253,7 @@ const CONTAINERS: u16 = 4;
 enum Event {
     /// Sets or removes the policy in a slot. Two policies may have one id, so the id cannot be the key.
     Policy(u8, Option<Arc<Policy>>),
-    Container(u16, Option<Arc<Container>>),
+    Container(u16, Option<Arc<PolicyContainer>>),
     Namespace(&'static str, &'static str),
 }
 

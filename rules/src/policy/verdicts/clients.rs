@@ -10,7 +10,7 @@ use weft_api::Cidr;
 use weft_api::docker_ports::PortRange;
 
 use super::{Denied, OtherEnd, Verdicts};
-use crate::policy::{Container, Direction, Policy, PolicyProtocol};
+use crate::policy::{Direction, Policy, PolicyContainer, PolicyProtocol};
 
 /// The subnets that policies tell apart at one port, each with whether its clients are admitted. The longest prefix
 /// that has a client decides.
@@ -30,13 +30,18 @@ impl Clients {
 
 impl Verdicts {
     /// Returns the reason why a container denies a client that a published port leads to its `port`, if it does.
-    pub fn judge_client(&self, container: &Container, client: IpAddr, port: (PolicyProtocol, u16)) -> Option<Denied> {
+    pub fn judge_client(
+        &self,
+        container: &PolicyContainer,
+        client: IpAddr,
+        port: (PolicyProtocol, u16),
+    ) -> Option<Denied> {
         let client = OtherEnd::outside(Cidr::of(client, u8::MAX));
         self.decide(container, self.policies.iter(), Direction::Ingress, &client, Some(port))
     }
 
     /// Returns those of a container's published ports at which its policies admit no client at all.
-    pub fn closed_ports(&self, container: &Container, ranges: &[PortRange]) -> Vec<PortRange> {
+    pub fn closed_ports(&self, container: &PolicyContainer, ranges: &[PortRange]) -> Vec<PortRange> {
         let mut ports = self.clients_of_ports(container, ranges);
         ports.retain(|(_, clients)| clients.by_subnet().all(|(_, is_admitted)| !is_admitted));
         ports.into_iter().map(|(range, _)| range).collect()
@@ -44,7 +49,11 @@ impl Verdicts {
 
     /// Splits a container's published ports into ranges with the same clients. Returns none unless the container is
     /// isolated for ingress. Ports at a loopback address are left out, since only the host itself can call them.
-    pub(crate) fn clients_of_ports(&self, container: &Container, ranges: &[PortRange]) -> Vec<(PortRange, Clients)> {
+    pub(crate) fn clients_of_ports(
+        &self,
+        container: &PolicyContainer,
+        ranges: &[PortRange],
+    ) -> Vec<(PortRange, Clients)> {
         let isolating = self.policies.iter().filter(|policy| {
             policy.isolates_container(container.labels.as_ref(), Direction::Ingress, &self.namespaces)
         });

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use weft_api::Cidr;
 
 use super::{Packet, Verdicts, last_address};
-use crate::policy::container::{Container, named_port};
+use crate::policy::container::{PolicyContainer, named_port};
 use crate::policy::manifest::{Direction, Policy, PolicyProtocol, PortRef};
 use crate::policy::{Labels, label_keys};
 
@@ -52,7 +52,7 @@ struct Class<'a> {
     sample: IpAddr,
     ends: BTreeSet<End>,
     /// The sample as a container before and after the change; `None` for the outside.
-    containers: Option<[Container; 2]>,
+    containers: Option<[PolicyContainer; 2]>,
     /// The policies that select the sample before and after the change.
     policies: [Vec<&'a Policy>; 2],
     is_changed: bool,
@@ -91,7 +91,7 @@ impl<'a> Class<'a> {
             let labels = member.labels[time];
             policies.iter().filter(|policy| labels.is_none_or(|labels| policy.selects(labels, namespaces))).collect()
         });
-        let containers = member.labels.map(|labels| Container {
+        let containers = member.labels.map(|labels| PolicyContainer {
             labels: labels.cloned(),
             addresses: vec![member.address],
             port: Some(String::new()),
@@ -123,13 +123,16 @@ impl<'a> Class<'a> {
     }
 
     /// Returns a member as a container at a time, if possible with another address than `taken`.
-    fn member(&self, time: usize, taken: Option<IpAddr>) -> (IpAddr, Option<Container>) {
+    fn member(&self, time: usize, taken: Option<IpAddr>) -> (IpAddr, Option<PolicyContainer>) {
         let other = self.ends.iter().find_map(|end| match end {
             End::Container(addr) if Some(*addr) != taken => Some(*addr),
             End::Container(_) | End::Outside => None,
         });
         let address = other.unwrap_or(self.sample);
-        (address, self.containers.as_ref().map(|both| Container { addresses: vec![address], ..both[time].clone() }))
+        (
+            address,
+            self.containers.as_ref().map(|both| PolicyContainer { addresses: vec![address], ..both[time].clone() }),
+        )
     }
 }
 

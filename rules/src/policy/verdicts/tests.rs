@@ -8,9 +8,9 @@ use super::*;
 use crate::policy::selector::NAMESPACE_NAME;
 
 /// Returns a local container with this address and these labels.
-fn container(addr: &str, labels: &str) -> Container {
+fn container(addr: &str, labels: &str) -> PolicyContainer {
     let pairs = labels.split_whitespace().filter_map(|pair| pair.split_once('='));
-    Container {
+    PolicyContainer {
         labels: Some(pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()),
         addresses: vec![addr.parse().unwrap()],
         port: Some(format!("port-{addr}")),
@@ -266,7 +266,7 @@ fn a_named_port_is_resolved_by_the_listening_container() {
 
 #[test]
 fn a_container_with_unknown_labels_is_isolated_by_any_policy() {
-    let unknown = Container { labels: None, ..container("10.0.0.1", "") };
+    let unknown = PolicyContainer { labels: None, ..container("10.0.0.1", "") };
     let containers = [unknown, container("10.0.0.2", "")];
     let ingress = policy("p", json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{}] }));
     let verdicts = compile([&ingress], &containers, &Namespaces::new());

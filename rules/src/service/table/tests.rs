@@ -7,13 +7,13 @@ use weft_wire::Network;
 use super::*;
 use crate::nft::Source;
 use crate::nft::{Change, diff};
-use crate::policy::Container;
 use crate::policy::Labels;
+use crate::policy::PolicyContainer;
 use crate::service::object::tests::service;
 
-fn backend(app: &str, health: &str, addresses: &[&str]) -> Arc<Container> {
+fn backend(app: &str, health: &str, addresses: &[&str]) -> Arc<PolicyContainer> {
     let labels = [("app", app), ("weft.health", health)];
-    Arc::new(Container {
+    Arc::new(PolicyContainer {
         labels: Some(Labels::from(labels.map(|(k, v)| (k.to_owned(), v.to_owned())))),
         addresses: addresses.iter().map(|text| addr(text)).collect(),
         port: None,
@@ -24,7 +24,7 @@ fn addr(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceRules {
+fn rules(services: &[serde_json::Value], reached: &[Arc<PolicyContainer>]) -> ServiceRules {
     ServiceRules {
         services: services.iter().map(|more| Arc::new(service(more).unwrap())).collect(),
         reachable: reached.to_vec().into(),
@@ -85,7 +85,7 @@ fn numbered(n: u16, app: u16) -> serde_json::Value {
     })
 }
 
-fn numbered_backend(n: u16, app: u16, health: &str) -> Arc<Container> {
+fn numbered_backend(n: u16, app: u16, health: &str) -> Arc<PolicyContainer> {
     backend(&format!("a{app}"), health, &[&format!("10.32.{}.{}", n / 256, n % 256)])
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_api::service::NAME_LABEL;
 use weft_router::frames::macs::table::Location;
-use weft_rules::policy::{Container, Packet, PolicyProtocol, Verdict, compile};
+use weft_rules::policy::{Packet, PolicyContainer, PolicyProtocol, Verdict, compile};
 use weft_wire::ends::{PacketAddresses, PacketKind};
 use weft_wire::{Frame, MacAddr, Network};
 
@@ -54,7 +54,7 @@ impl World {
     /// Returns whether a host's policies let a packet pass.
     fn admits(&self, n: usize, ends: &PacketAddresses) -> bool {
         let rules = &self.peers[n].up().desired().policies;
-        let containers: Vec<_> = rules.containers.iter().map(|container| Container::clone(container)).collect();
+        let containers: Vec<_> = rules.containers.iter().map(|container| PolicyContainer::clone(container)).collect();
         let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
         let packet = Packet { from: ends.source, to: ends.destination, port: Some((PolicyProtocol::Udp, 53)) };
         verdicts.judge(&packet) == Verdict::Allowed

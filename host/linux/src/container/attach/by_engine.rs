@@ -10,7 +10,7 @@ use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
-use super::record::Record;
+use super::record::AliasRecord;
 use crate::net::links::{mac_of, name_of};
 use crate::{Netlink, NetlinkError};
 
@@ -25,7 +25,7 @@ pub async fn expect_addresses(
     mtu: u32,
     addresses: &[Cidr],
 ) -> Result<(), NetlinkError> {
-    let record = Record { mac, addresses: addresses.to_vec(), mtu, is_awaited: true, ..Record::default() };
+    let record = AliasRecord { mac, addresses: addresses.to_vec(), mtu, is_awaited: true, ..AliasRecord::default() };
     record.write(netlink, link).await
 }
 
@@ -42,7 +42,7 @@ pub async fn expect_routes(
     is_of_project: bool,
 ) -> Result<(), NetlinkError> {
     let found = netlink.find_link(link).await?;
-    let Some(mut record) = found.as_ref().and_then(Record::read) else {
+    let Some(mut record) = found.as_ref().and_then(AliasRecord::read) else {
         return Ok(());
     };
     record.multicast = multicast;
@@ -53,11 +53,11 @@ pub async fn expect_routes(
 
 /// Records that a container's interface, which is the engine's own, is on a project network.
 pub(crate) async fn mark_as_of_project(inside: &Netlink, link: &LinkMessage) -> Result<(), NetlinkError> {
-    let record = Record { mac: mac_of(link).unwrap_or_default(), is_of_project: true, ..Record::default() };
+    let record = AliasRecord { mac: mac_of(link).unwrap_or_default(), is_of_project: true, ..AliasRecord::default() };
     record.write(inside, name_of(link)).await
 }
 
 /// Returns whether a container's interface is on a project network.
 pub(crate) fn is_of_project(link: &LinkMessage) -> bool {
-    Record::read(link).is_some_and(|record| record.is_of_project)
+    AliasRecord::read(link).is_some_and(|record| record.is_of_project)
 }

@@ -20,7 +20,7 @@ use crate::{Netlink, NetlinkError};
 
 /// The configuration that weft gave a container's interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct AliasRecord {
     pub(crate) mac: MacAddr,
     pub(crate) addresses: Vec<Cidr>,
     pub(crate) multicast: bool,
@@ -39,7 +39,7 @@ pub(crate) struct Record {
     pub(crate) is_of_project: bool,
 }
 
-impl Record {
+impl AliasRecord {
     /// Reads a link's record; `None` if weft did not configure the link.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
         let mut words = alias_of(link)?.strip_prefix(PREFIX)?.split(' ');
@@ -121,7 +121,7 @@ fn parse_route(text: &str) -> Option<(Cidr, IpAddr)> {
 
 /// Adds an interface's new configuration to its existing record. Returns whether it has other settings.
 pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<bool, NetlinkError> {
-    let before = Record::read(&inside.link(&spec.ifname).await?);
+    let before = AliasRecord::read(&inside.link(&spec.ifname).await?);
     let mut record = before.clone().unwrap_or_default();
     record.mac = mac;
     record.mtu = spec.mtu;
@@ -134,13 +134,13 @@ pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Re
     record.routes.retain(|route| !spec.routes.contains(route));
     record.routes.extend(&spec.routes);
     record.write(inside, &spec.ifname).await?;
-    let settings = |record: &Record| (record.options(), record.dns, record.hairpin);
+    let settings = |record: &AliasRecord| (record.options(), record.dns, record.hairpin);
     Ok(before.as_ref().map(settings) != Some(settings(&record)))
 }
 
 /// Removes these addresses from the record. Call this before removing them from the interface.
 pub(super) async fn remove_addresses(inside: &Netlink, ifname: &str, removed: &[Cidr]) -> Result<(), NetlinkError> {
-    let Some(mut record) = Record::read(&inside.link(ifname).await?) else {
+    let Some(mut record) = AliasRecord::read(&inside.link(ifname).await?) else {
         return Ok(());
     };
     record.addresses.retain(|cidr| !removed.iter().any(|other| other.addr() == cidr.addr()));
@@ -165,15 +165,15 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Option<Record> {
+    fn read(text: &str) -> Option<AliasRecord> {
         let mut link = LinkMessage::default();
         link.attributes.push(LinkAttribute::IfAlias(text.to_owned()));
-        Record::read(&link)
+        AliasRecord::read(&link)
     }
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        let mut record = Record {
+        let mut record = AliasRecord {
             mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 7]),
             addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
             multicast: true,

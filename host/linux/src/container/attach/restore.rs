@@ -6,7 +6,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{RouteMessage, RouteType};
 use weft_api::Cidr;
 
-use super::record::Record;
+use super::record::AliasRecord;
 use super::{
     ATTACH_LOCK, AttachError, INTERFACE_PREFIX, Namespaces, enable_ipv6, host_namespace, multicast_range, train_len,
 };
@@ -33,7 +33,7 @@ pub(crate) struct Target {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Restored {
     pub(crate) ifname: String,
-    pub(crate) record: Record,
+    pub(crate) record: AliasRecord,
     /// True if super-frames are limited to one train, see [`super::AttachSpec::trains`].
     pub(crate) trains: bool,
     /// Descriptions of the settings that were missing and have been restored.
@@ -110,17 +110,17 @@ pub(crate) async fn restore(
 /// Reads the configuration of the link with this index in a namespace. Returns weft's record and true, or else the
 /// link's current MAC and addresses and false. The record is preferred, as a container may have added a floating
 /// address.
-pub(crate) async fn read_configuration(ns: &NetNs, index: u32) -> Option<(Record, bool)> {
+pub(crate) async fn read_configuration(ns: &NetNs, index: u32) -> Option<(AliasRecord, bool)> {
     let read = with_netlink(ns, async move |_, inside| {
         let links = inside.all_links().await.ok()?;
         let link = links.iter().find(|link| link.header.index == index)?;
-        if let Some(record) = Record::read(link) {
+        if let Some(record) = AliasRecord::read(link) {
             return Some((record, true));
         }
-        let present = Record {
+        let present = AliasRecord {
             mac: mac_of(link)?,
             addresses: inside.list_addresses(name_of(link)).await.ok()?,
-            ..Record::default()
+            ..AliasRecord::default()
         };
         Some((present, false))
     });
@@ -141,7 +141,7 @@ pub(crate) async fn remove_orphaned(ns: &NetNs, ifname: &str) -> Result<bool, At
         let Some(link) = namespaces.inside.find_link(&ifname).await? else {
             return Ok(true);
         };
-        let is_orphaned = Record::read(&link).is_some() && namespaces.host_end(&link).await?.is_none();
+        let is_orphaned = AliasRecord::read(&link).is_some() && namespaces.host_end(&link).await?.is_none();
         if is_orphaned {
             namespaces.inside.del_link(&ifname).await?;
         }
@@ -155,7 +155,7 @@ struct Restorer<'a> {
     inside: &'a Netlink,
     link: &'a LinkMessage,
     ifname: &'a str,
-    record: &'a Record,
+    record: &'a AliasRecord,
 }
 
 impl Restorer<'_> {
@@ -231,7 +231,7 @@ fn has_route_to(routes: &[RouteMessage], to: Cidr) -> bool {
 async fn is_configured(
     inside: &Netlink,
     link: &LinkMessage,
-    record: &Record,
+    record: &AliasRecord,
     current_addresses: &[Cidr],
 ) -> Result<bool, NetlinkError> {
     let is_up = link.header.flags.contains(LinkFlags::Up);
@@ -245,9 +245,9 @@ async fn is_configured(
 
 /// Reads an interface's record. An interface that an earlier release created has none, so its current configuration is
 /// recorded first.
-async fn read_or_create_record(inside: &Netlink, link: &LinkMessage) -> Result<Option<Record>, NetlinkError> {
+async fn read_or_create_record(inside: &Netlink, link: &LinkMessage) -> Result<Option<AliasRecord>, NetlinkError> {
     let ifname = name_of(link);
-    if let Some(record) = Record::read(link) {
+    if let Some(record) = AliasRecord::read(link) {
         return Ok(Some(record));
     }
     if !has_weft_name(ifname) {
@@ -267,13 +267,13 @@ async fn read_or_create_record(inside: &Netlink, link: &LinkMessage) -> Result<O
         IpAddr::V4(addr) if to.prefix() == 32 && addr.is_link_local() => Some(addr),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
-    let record = Record {
+    let record = AliasRecord {
         mac,
         addresses,
         multicast: has_route_to(&routes, multicast_range()),
         dns,
         mtu: mtu_of(link).unwrap_or_default(),
-        ..Record::default()
+        ..AliasRecord::default()
     };
     record.write(inside, ifname).await?;
     Ok(Some(record))

@@ -78,7 +78,7 @@ pub(super) struct Visit {
 }
 
 /// The reconciler's state for one container interface.
-pub(super) struct Container {
+pub(super) struct ReconciledContainer {
     pub(super) port: Port,
     pub(super) location: Option<Location>,
     pub(super) other_links: OtherLinks,
@@ -114,7 +114,7 @@ pub(super) struct Container {
     replies: TableWriter,
 }
 
-impl Container {
+impl ReconciledContainer {
     pub(super) fn new(port: Port) -> Self {
         Self {
             location: None,

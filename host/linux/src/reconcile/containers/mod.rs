@@ -41,7 +41,7 @@ use crate::net::links::name_of;
 use crate::net::netns::NamespaceVisitor;
 use crate::switch::fdb::{self, EntryKind};
 use closed_ports::ClosedPorts;
-use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
+use container::{NAMESPACE_NOT_FOUND, Port, ReconciledContainer, Visit};
 pub(super) use multicast::Notice;
 use multicast::{Membership, Multicast};
 use services::{ServiceTable, ServiceTables};
@@ -55,7 +55,7 @@ pub(super) struct Containers {
     switches: watch::Receiver<Versioned<Switches>>,
     cache: LinkCache,
     /// The tracked container interfaces, by the names of their ports.
-    containers: BTreeMap<String, Container>,
+    containers: BTreeMap<String, ReconciledContainer>,
     closed_ports: ClosedPorts,
     startups: Startups,
     tables: ServiceTables,
@@ -125,7 +125,8 @@ impl Reconcile for Containers {
         self.update_startups(spec);
         self.report(spec.version(), has_listed_all).await;
 
-        let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
+        let mut deadlines: Vec<Instant> =
+            self.containers.values().filter_map(ReconciledContainer::next_attempt).collect();
         if !self.containers.is_empty() {
             deadlines.push(self.next_round());
         }
@@ -186,7 +187,7 @@ impl Containers {
             container.update_port(port);
         }
         for (name, port) in ports {
-            let mut container = Container::new(port);
+            let mut container = ReconciledContainer::new(port);
             // No attach is waiting for a container of an earlier run, so it is not visited first.
             if self.reported_ports.version == 0 {
                 container.entered_at = Some(Instant::now());
@@ -246,7 +247,7 @@ impl Containers {
         let mut first_ports = BTreeMap::new();
         let mut all = BTreeMap::<_, Namespace>::new();
         for (name, port) in &spec.ports {
-            let id = self.containers.get(name).and_then(Container::namespace_id);
+            let id = self.containers.get(name).and_then(ReconciledContainer::namespace_id);
             let first = id.map_or(name, |id| *first_ports.entry(id).or_insert(name));
             let namespace = all.entry(first.as_str()).or_default();
             namespace.ports.push(name);
@@ -269,7 +270,7 @@ impl Containers {
 
     /// Returns the time of the next round of routine checks.
     fn next_round(&self) -> Instant {
-        let is_in_flux = self.containers.values().any(Container::is_in_flux);
+        let is_in_flux = self.containers.values().any(ReconciledContainer::is_in_flux);
         self.last_round + CHECK_ROUND_INTERVAL * if is_in_flux { 1 } else { self.cache.slowdown() }
     }
 
@@ -336,7 +337,7 @@ impl Containers {
 
         // One search finds all containers without a location.
         let unknown = self.containers.values().filter(|container| container.location.is_none());
-        let ids: BTreeSet<i32> = unknown.filter_map(Container::namespace_id).collect();
+        let ids: BTreeSet<i32> = unknown.filter_map(ReconciledContainer::namespace_id).collect();
         if ids.is_empty() {
             return;
         }
@@ -400,7 +401,7 @@ impl Containers {
     async fn report(&mut self, version: u64, has_listed_all: bool) {
         let attached = self.containers.values().filter(|container| container.is_present() || container.may_return());
         let settled = self.startups.settled();
-        let mut starting = self.port_names(Container::is_present);
+        let mut starting = self.port_names(ReconciledContainer::is_present);
         starting.retain(|name| !settled.contains(name.as_str()));
         let ports = Ports {
             starting,
@@ -412,9 +413,9 @@ impl Containers {
                 .collect(),
             version,
             containers: attached.map(|container| container.port.alias.clone()).collect(),
-            present: self.port_names(Container::is_present),
+            present: self.port_names(ReconciledContainer::is_present),
             in_containers: self.port_names(|container| container.namespace_id().is_some()),
-            restorable: self.port_names(Container::may_return),
+            restorable: self.port_names(ReconciledContainer::may_return),
             big_tcp: self.port_names(|container| container.is_present() && container.port.allows_big_tcp),
         };
         if has_listed_all || ports != self.reported_ports {
@@ -441,16 +442,17 @@ impl Containers {
     }
 
     /// Returns the port names of the containers that satisfy a condition.
-    fn port_names(&self, condition: fn(&Container) -> bool) -> BTreeSet<String> {
+    fn port_names(&self, condition: fn(&ReconciledContainer) -> bool) -> BTreeSet<String> {
         self.containers.iter().filter(|(_, container)| condition(container)).map(|(name, _)| name.clone()).collect()
     }
 
     fn errors(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<ReconcileFault> {
-        let interfaces = self.containers.values().filter_map(Container::error);
+        let interfaces = self.containers.values().filter_map(ReconciledContainer::error);
         let mut errors: Vec<_> = interfaces.map(|message| error_for(Subject::Host, &message)).collect();
-        let without_names = self.containers.values().filter_map(Container::names_warning).take(MAX_NAME_WARNINGS);
+        let without_names =
+            self.containers.values().filter_map(ReconciledContainer::names_warning).take(MAX_NAME_WARNINGS);
         errors.extend(without_names.map(|message| error_for(Subject::Host, &message)));
-        let tracking: BTreeSet<_> = self.containers.values().flat_map(Container::tracking_warnings).collect();
+        let tracking: BTreeSet<_> = self.containers.values().flat_map(ReconciledContainer::tracking_warnings).collect();
         errors.extend(tracking.iter().map(|message| error_for(Subject::Tracking, message)));
         errors.extend(self.closed_ports.warnings().iter().map(|message| error_for(Subject::Host, message)));
         for container in self.containers.values() {

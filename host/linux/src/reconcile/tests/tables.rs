@@ -1,7 +1,7 @@
 //! Tests that a table of the host is updated and restored, and is kept until a new run has caught up.
 
 use weft_rules::ServiceRules;
-use weft_rules::policy::Container;
+use weft_rules::policy::PolicyContainer;
 
 use super::*;
 
@@ -14,7 +14,7 @@ pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
         "ports": [{"protocol": "tcp", "port": port, "target": 8080}],
     });
     let service = service::Service::new(serde_json::from_value(spec).unwrap());
-    let backend = Container {
+    let backend = PolicyContainer {
         labels: Some([("app".to_owned(), "web".to_owned())].into()),
         addresses: vec![[10, 32, 0, 5].into()],
         port: None,
