@@ -47,7 +47,6 @@ mod outbox;
 mod pairing;
 mod passwords;
 mod problems;
-mod project_faults;
 mod published;
 mod remembered_warnings;
 mod review;
@@ -93,13 +92,12 @@ pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
 pub use self::problems::find_problems;
-pub use self::project_faults::{ProjectFault, project_faults};
 pub use self::review::LastRun;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, Judge, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
-pub use self::time::{Now, rfc3339, run_number, utc};
+pub use self::time::{Now, run_number};
 pub use self::trust::EPHEMERAL_TIMEOUT;
 pub use self::trust::joining::{Joined, Joining, Verdict};
 pub use self::waits::Goal;

@@ -4,7 +4,7 @@
 //! random bits. Of two hosts with the same disk, the one that started first wins, so a slow clock must not make a copy
 //! look older: no run starts before those recorded in its state.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 /// One moment, by each of the host's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,18 +83,6 @@ const MIN_UNIX_TIME: u64 = 1_760_000_000;
 /// The most that a peer's clock may be ahead, in seconds: a century.
 const MAX_CLOCK_SKEW: u64 = 100 * 365 * 86_400;
 
-/// Formats a Unix time as `2026-12-30 14:05 UTC`.
-pub fn utc(seconds: u64) -> String {
-    let full = rfc3339(seconds).replace('T', " ");
-    format!("{} UTC", full.rsplit_once(':').map_or("", |(minutes, _)| minutes))
-}
-
-/// Formats a Unix time as `2026-12-30T14:05:09Z`. A time beyond the year 9999 becomes that year's last second.
-pub fn rfc3339(seconds: u64) -> String {
-    const END_OF_9999: u64 = 253_402_300_799;
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(END_OF_9999))).to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,18 +97,6 @@ mod tests {
         for clock in [0, NOW - 86_400, NOW] {
             let copy = run_number(clock, 0, first);
             assert!(copy > first && started(copy) > started(first), "{clock}");
-        }
-    }
-
-    #[test]
-    fn utc_formats_dates_across_leap_years() {
-        for (seconds, text) in [
-            (0, "1970-01-01 00:00 UTC"),
-            (951_868_799, "2000-02-29 23:59 UTC"),
-            (1_798_761_600, "2027-01-01 00:00 UTC"),
-            (4_107_542_400, "2100-03-01 00:00 UTC"),
-        ] {
-            assert_eq!(utc(seconds), text);
         }
     }
 

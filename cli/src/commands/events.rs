@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::Args;
 use serde::Serialize;
 use weft_api::monitoring::Event;
-use weft_peer::rfc3339;
+use weft_api::time::rfc3339;
 use weft_terminal::caller::{Caller, CommandResult};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);

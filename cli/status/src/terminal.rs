@@ -2,7 +2,7 @@
 
 use weft_api::Report;
 use weft_api::monitoring::Problem;
-use weft_peer::utc;
+use weft_api::time::utc;
 use weft_terminal::output::{Paint, count, joined, lines};
 
 use super::container_count;

@@ -14,9 +14,10 @@
 //! | [`gateway`], [`service`] | gateways and services |
 //! | [`trust`], [`roster`] | certificates, invitations and the hosts that may connect |
 //! | [`project`], [`cni`] | the names of Compose projects, and the settings of CNI attachments |
-//! | [`compose`] | the placement and the state of Compose services |
+//! | [`compose`], [`project_faults`] | the placement and the state of Compose services, and what is wrong with them |
 //! | [`container_fault`] | the settings inside Docker's containers that cannot be restored |
 //! | [`gateway_bridge`] | the faults of Docker's gateway bridge |
+//! | [`time`] | the API's Unix times as text |
 //! | [`values`] | decoding and cleaning of values that users write |
 //!
 //! The server is in the root package. The client is the module `client`, behind the feature of that name, so that
@@ -46,12 +47,14 @@ pub mod monitoring;
 pub mod paths;
 pub mod policy;
 pub mod project;
+pub mod project_faults;
 pub mod report;
 pub mod restart;
 pub mod roster;
 pub mod routes;
 pub mod service;
 pub mod survey;
+pub mod time;
 pub mod trust;
 pub mod types;
 pub mod values;

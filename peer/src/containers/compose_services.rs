@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::compose::{ComposeService, State};
 use weft_api::monitoring::Problem;
+use weft_api::project_faults::{ProjectFault, project_faults};
 use weft_api::report::Reach;
 use weft_gossip::RecordKind;
 use weft_wire::PeerName;
@@ -13,7 +14,6 @@ use super::project_networks::ProjectNetworks;
 use crate::counted::Counted;
 use crate::homes::Homes;
 use crate::mesh::Mesh;
-use crate::project_faults::{ProjectFault, project_faults};
 use crate::published::{Publishable, Published};
 use crate::warning::MAX_NAMED;
 

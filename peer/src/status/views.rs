@@ -11,6 +11,7 @@ use weft_api::gateway::Carrier;
 use weft_api::monitoring::{Problem, SubjectKind};
 use weft_api::policy::{HostAddresses, Source};
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
+use weft_api::time::utc;
 use weft_rules::gateway::Gateway;
 use weft_rules::policy::{ContainerList, Namespaces, Outside, Policy, PolicyContainer};
 use weft_rules::service::Service;
@@ -18,10 +19,10 @@ use weft_rules::{Part, ServiceRules, Subject};
 use weft_wire::PeerName;
 
 use super::Status;
+use crate::DrainProgress;
 use crate::gateways::floating;
 use crate::state::ServiceRecord;
 use crate::warning::MAX_NAMED;
-use crate::{DrainProgress, time};
 use crate::{SurveyDetails, services};
 
 /// The maximum number of addresses in a [`DrainProgress`], so that a survey's answer fits one message.
@@ -261,7 +262,7 @@ impl Status<'_> {
             errors.push(format!(
                 "it is down, and refuses connections: its last container ran on {} until {}; start one, or forget the service with `weft service remove {}`",
                 record.last_host,
-                time::utc(record.time),
+                utc(record.time),
                 service.spec().name
             ));
         }

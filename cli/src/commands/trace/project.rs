@@ -2,7 +2,7 @@
 
 use weft_api::compose::ComposeService;
 use weft_api::home::DataCopy;
-use weft_peer::{ProjectFault, project_faults};
+use weft_api::project_faults::{ProjectFault, project_faults};
 
 /// The faults of the two services that a trace is about.
 #[derive(Debug)]

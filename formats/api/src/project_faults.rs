@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
-use weft_api::codes::Code;
-use weft_api::compose::ComposeService;
-use weft_api::home::{DataCopy, Role};
-use weft_api::monitoring::{Problem, SubjectKind};
+
+use crate::codes::Code;
+use crate::compose::ComposeService;
+use crate::home::{DataCopy, Role};
+use crate::monitoring::{Problem, SubjectKind};
 
 /// A fault of a project that spans hosts. Lists of hosts are separated by commas.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
@@ -257,7 +258,7 @@ fn listed<'a>(hosts: impl IntoIterator<Item = &'a str>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use weft_api::compose::State;
+    use crate::compose::State;
 
     use super::*;
 
