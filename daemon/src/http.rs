@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use axum::extract::{FromRequest, FromRequestParts, Path, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
@@ -38,13 +38,15 @@ use weft_router::Psk;
 
 use self::status_page::Overview;
 use self::status_page::flows::RecentFlows;
-use crate::daemon::{Ending, Handle, settings};
+use crate::daemon::{Completed, Ending, Handle, settings};
 use crate::handover::Successor;
 use crate::handover::gate::Gated;
 use crate::metrics::{Deployed, Format};
 
 /// The time without an answer after which the event loop is reported as stalled.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time in which hosts notice that a router was killed.
+const DEATH_NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 type Reply<T> = Result<T, Refusal>;
 
@@ -116,7 +118,7 @@ fn range_routes() -> Router<Handle> {
         .route(routes::PRIME, post(command(|peer, (), now| peer.prime(now))))
         .route(routes::POOL, put(add_pool).delete(remove_pool))
         .route(routes::RESET_PREPARE, post(command(|peer, (), now| peer.prepare_reset(now))))
-        .route(routes::PEER, delete(command(|peer, Segment::<String>(name), now| peer.remove_peer(&name, now))))
+        .route(routes::PEER, delete(remove_peer))
 }
 
 type Responding = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -135,7 +137,9 @@ fn command<C: Send + 'static, T: Serialize + Send + 'static>(
     command: fn(&mut Peer, C, Now) -> Result<Pending<T>, Failure>,
 ) -> impl Fn(State<Handle>, C) -> Responding + Clone {
     move |State(daemon), call| {
-        Box::pin(async move { respond(daemon.command(move |peer, now| command(peer, call, now)).await) })
+        Box::pin(async move {
+            daemon.complete(move |peer, now| command(peer, call, now)).await.map_err(Refusal).into_response()
+        })
     }
 }
 
@@ -144,6 +148,16 @@ fn respond<T: Serialize + 'static>(result: Result<T, Failure>) -> Response {
     match result {
         Ok(value) if (&value as &dyn Any).is::<()>() => StatusCode::NO_CONTENT.into_response(),
         result => result.map(Json).map_err(Refusal).into_response(),
+    }
+}
+
+impl<T: Serialize + 'static> IntoResponse for Completed<T> {
+    fn into_response(self) -> Response {
+        let mut response = respond(Ok(self.value));
+        if self.is_changed {
+            response.headers_mut().insert(routes::CHANGED_HEADER, HeaderValue::from_static("true"));
+        }
+        response
     }
 }
 
@@ -205,9 +219,8 @@ async fn change_setting(
     State(daemon): State<Handle>,
     Segment(name): Segment<String>,
     Body(new): Body<api::ChangeSetting>,
-) -> Reply<StatusCode> {
-    settings::change(&daemon, name, &new.value).await?;
-    Ok(StatusCode::NO_CONTENT)
+) -> Reply<Completed<()>> {
+    Ok(Completed { value: (), is_changed: settings::change(&daemon, name, &new.value).await? })
 }
 
 /// Changes the log level without the event loop, so that it works on a router that is stuck.
@@ -224,7 +237,10 @@ struct NewPassword {
     generated: bool,
 }
 
-async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword>) -> Reply<Json<api::AddedPassword>> {
+async fn add_password(
+    State(daemon): State<Handle>,
+    Body(body): Body<NewPassword>,
+) -> Reply<Completed<api::AddedPassword>> {
     let origin = if weft_settings::password::is_revocation_password(&body.password) {
         PasswordOrigin::Revocation
     } else if body.generated {
@@ -233,7 +249,7 @@ async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword
         PasswordOrigin::Unknown
     };
     let psk = derive_key(&daemon, body.password).await?;
-    Ok(Json(daemon.command(move |peer, now| peer.add_password(psk, origin, now)).await?))
+    Ok(daemon.complete(move |peer, now| peer.add_password(psk, origin, now)).await?)
 }
 
 /// Derives this cluster's key from a password.
@@ -244,9 +260,17 @@ async fn derive_key(daemon: &Handle, password: String) -> Result<Psk, Failure> {
     psk.map_err(Failure::unavailable)?.map_err(Failure::bad)
 }
 
-async fn revoke(State(daemon): State<Handle>, Body(body): Body<api::Revoke>) -> Reply<Json<api::Revoked>> {
+async fn revoke(State(daemon): State<Handle>, Body(body): Body<api::Revoke>) -> Reply<Completed<api::Revoked>> {
     let psk = derive_key(&daemon, body.password).await?;
-    Ok(Json(daemon.command(move |peer, now| peer.revoke(&body.hosts, &psk, body.force, now)).await?))
+    Ok(daemon.complete(move |peer, now| peer.revoke(&body.hosts, &psk, body.force, now)).await?)
+}
+
+async fn remove_peer(State(daemon): State<Handle>, Segment(name): Segment<String>) -> Reply<Completed<api::TakenOver>> {
+    let wanted = name.clone();
+    if let Some(host) = daemon.query(move |peer| peer.find_reachable_peer(&wanted)).await? {
+        daemon.until(DEATH_NOTICE_TIMEOUT, move |peer| !peer.mesh().is_present(host)).await?;
+    }
+    Ok(daemon.complete(move |peer, now| peer.remove_peer(&name, now)).await?)
 }
 
 async fn stop(State(daemon): State<Handle>) -> StatusCode {

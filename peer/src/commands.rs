@@ -25,6 +25,7 @@ use crate::objects::Edit;
 use crate::outbox::{Enforce, Save};
 use crate::scope::Scope;
 use crate::survey::{Topic, notify};
+use crate::takeovers::NewPassword;
 use crate::trust::ConversionContext;
 use crate::{
     Batch, Cancellation, EndpointCommands, Failure, Goal, Now, Object, PasswordOrigin, Peer, Pending, ReplyData, Rule,
@@ -65,8 +66,8 @@ impl Peer {
     /// Makes this host the home of a service with data. The reply waits until that is on the disk.
     pub fn take_home(&mut self, take: &Take, now: Now) -> Outcome<()> {
         self.outbox.disk.ensure_writable()?;
-        self.homes.take(take, &self.mesh, now)?;
-        Ok(self.reply(Save::Required, Enforce::No).with(()))
+        let has_moved = self.homes.take(take, &self.mesh, now)?;
+        Ok(self.reply_when_saved(()).changed_if(has_moved))
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
@@ -85,7 +86,7 @@ impl Peer {
             return self.remove_declared_service(id, now);
         }
         match self.objects.remove(kind, id, now) {
-            Ok(edit) => Ok(self.stage(vec![edit], now).with(())),
+            Ok(edit) => Ok(self.stage(vec![edit], now)),
             Err(missing) if kind == Kind::Policy => Err(self.kubernetes_policy_failure(id).unwrap_or(missing)),
             Err(missing) => Err(missing),
         }
@@ -113,7 +114,7 @@ impl Peer {
                 .hint(format!("stop or remove those on {} first", hosts.join(", "))));
         }
         if self.mesh.scopes().of(self.mesh.name()).is_none() && declared.records.remove(name, now) {
-            return Ok(self.reply_when_saved(()));
+            return Ok(self.reply_when_saved(()).changed());
         }
         if declared.records.down(name).is_some() {
             return Err(Failure::bad(
@@ -122,17 +123,17 @@ impl Peer {
             .hint("remove the service on a host that has no scope"));
         }
         let edit = self.objects.remove(Kind::Service, name, now)?;
-        Ok(self.stage(vec![edit], now).with(()))
+        Ok(self.stage(vec![edit], now))
     }
 
-    /// Stages edits for the next write, and returns the ticket of the reply. The reply comes once they are in force, or
-    /// at once if they change nothing.
-    pub(crate) fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
+    /// Stages edits for the next write. The reply comes once they are in force, or at once if they change nothing.
+    pub(crate) fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Pending<()> {
         let ticket = self.outbox.ticket();
-        if !self.objects.stage(Some(ticket), edits, now) {
+        let is_staged = self.objects.stage(Some(ticket), edits, now);
+        if !is_staged {
             self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No);
         }
-        ticket
+        ticket.with(()).changed_if(is_staged)
     }
 }
 
@@ -143,10 +144,11 @@ impl Peer {
         let added = api::AddedPassword { id: psk.id().to_string() };
         let ticket = self.outbox.ticket();
         let admission = self.staged_admission();
-        if !self.passwords.add(ticket, psk, origin, admission, &self.mesh, now)? {
+        let is_new = self.passwords.add(ticket, psk, origin, admission, &self.mesh, now)?;
+        if !is_new {
             self.outbox.hold(ticket, ReplyData::Done, Save::No, Enforce::No);
         }
-        Ok(ticket.with(added))
+        Ok(ticket.with(added).changed_if(is_new))
     }
 
     /// Removes a password. Unless forced, fails and lists the peers that know no other one.
@@ -154,11 +156,11 @@ impl Peer {
         let ticket = self.outbox.ticket();
         let admission = self.staged_admission();
         self.passwords.remove(ticket, id, force, admission, &self.mesh, now)?;
-        Ok(ticket.with(()))
+        Ok(ticket.with(()).changed())
     }
 
     /// Revokes hosts by name or nickname, and switches all others to this password. The revocation takes effect before
-    /// it is on the disk.
+    /// it is on the disk, and the takeover of their addresses follows.
     pub fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool, now: Now) -> Outcome<api::Revoked> {
         passwords::ensure_revocable(self.staged_admission())?;
         // A password that the revoked host has added must be known, or it would stay valid.
@@ -167,7 +169,9 @@ impl Peer {
             self.on_mesh(event, now);
         }
         let revoked = self.membership(now).revoke(hosts, psk, force)?;
-        Ok(self.reply_when_saved(revoked))
+        let password = NewPassword { id: revoked.id.clone(), staying: revoked.hosts };
+        self.takeovers.begin(revoked.gone.iter().copied(), Some(&password), now);
+        Ok(self.reply_when_saved(revoked).changed())
     }
 
     /// Returns the method by which hosts will be admitted once all staged commands are in force.
@@ -203,7 +207,7 @@ impl Peer {
             is_node: self.cluster.is_node(),
         };
         let edit = self.trust.convert(force, secrets, from, &self.objects, &self.mesh)?;
-        Ok(self.stage(vec![edit], now).with(()))
+        Ok(self.stage(vec![edit], now))
     }
 
     /// Creates an invitation with this random `secret`.
@@ -215,19 +219,20 @@ impl Peer {
     /// Cancels an invitation. The result lists the hosts that are revoked with it.
     pub fn cancel_invitation(&mut self, id: &str, how: Cancellation, now: Now) -> Outcome<Vec<trust_api::Host>> {
         let (edits, hosts) = self.trust.cancel(id, how, &self.objects, &self.mesh, now)?;
+        self.takeovers.begin(hosts.iter().map(|host| host.name), None, now);
         Ok(self.stage(edits, now).with(hosts))
     }
 
     /// Makes a host an admin.
     pub fn add_admin(&mut self, host: &str, now: Now) -> Outcome<()> {
         let edit = self.trust.add_admin(host, &self.objects, &self.mesh, now)?;
-        Ok(self.stage(vec![edit], now).with(()))
+        Ok(self.stage(vec![edit], now))
     }
 
     /// Limits a host's containers to these namespaces. An empty list removes the host's scope.
     pub fn set_scope(&mut self, host: &str, namespaces: &[String], now: Now) -> Outcome<()> {
         let edits = self.trust.set_scope(host, Scope::parse(namespaces)?, &self.objects, &self.mesh, now)?;
-        Ok(self.stage(edits, now).with(()))
+        Ok(self.stage(edits, now))
     }
 
     /// Makes an admin a member again.
@@ -236,16 +241,17 @@ impl Peer {
         Ok(self.stage(edits, now).with(kept))
     }
 
-    /// Revokes the certificates of hosts.
-    pub fn revoke_hosts(&mut self, hosts: &[String], now: Now) -> Outcome<trust_api::Kept> {
-        let (kept, edits) = self.trust.revoke_named(hosts, &self.objects, &self.mesh, now)?;
-        Ok(self.stage(edits, now).with(kept))
+    /// Revokes the certificates of hosts. The takeover of their addresses follows.
+    pub fn revoke_hosts(&mut self, hosts: &[String], now: Now) -> Outcome<trust_api::RevokedHosts> {
+        let (revoked, edits) = self.trust.revoke_named(hosts, &self.objects, &self.mesh, now)?;
+        self.takeovers.begin(revoked.gone.iter().copied(), None, now);
+        Ok(self.stage(edits, now).with(revoked))
     }
 
     /// Lifts the revocation of a host.
     pub fn lift_revocation(&mut self, host: &str, now: Now) -> Outcome<()> {
         let edits = self.trust.lift_revocation(host, &self.objects, &self.mesh, now)?;
-        Ok(self.stage(edits, now).with(()))
+        Ok(self.stage(edits, now))
     }
 
     /// Asks the admins to revoke this host's certificate. Call this before a reset, once the host's addresses are
@@ -265,14 +271,14 @@ impl Peer {
     pub fn unlock(&mut self, given: &trust_api::NetworkKey, now: Now) -> Outcome<()> {
         let edits = self.trust.unlock(given, &self.objects, now)?;
         self.derive_trust(now);
-        Ok(self.stage(edits, now).with(()))
+        Ok(self.stage(edits, now).changed_if(given.seconds.is_some()))
     }
 
     /// Forgets an unlocked network key, and if asked to, the saved one.
     pub fn lock(&mut self, how: trust_api::Lock, now: Now) -> Outcome<()> {
-        let edits = self.trust.lock(how, &self.objects)?;
+        let (was_unlocked, edits) = self.trust.lock(how, &self.objects)?;
         self.derive_trust(now);
-        Ok(self.stage(edits, now).with(()))
+        Ok(self.stage(edits, now).changed_if(was_unlocked))
     }
 
     /// Replaces all network keys by one. A new key has this random `secret`.
@@ -304,8 +310,9 @@ impl Peer {
     pub fn prime(&mut self, now: Now) -> Outcome<()> {
         self.cluster.ensure_nodes_known(&self.mesh)?;
         let ticket = self.await_allocator(now);
+        let is_undivided = self.mesh.address_owners().is_empty();
         self.mesh.ipam.prime(RequestId(ticket.0), now.instant);
-        Ok(ticket.with(()))
+        Ok(ticket.with(()).changed_if(is_undivided))
     }
 
     /// Adds the pool that a subnet needs.
@@ -327,7 +334,7 @@ impl Peer {
         let pool = convert::subnet(pool)?;
         let ticket = self.await_allocator(now);
         self.mesh.ipam.remove(RequestId(ticket.0), pool, now.instant);
-        Ok(ticket.with(()))
+        Ok(ticket.with(()).changed())
     }
 
     /// Returns a new ticket for a command whose reply waits for the allocator's answer.
@@ -361,6 +368,18 @@ impl Peer {
                 Failure::taken(error).hint("stop it first, and run this only if it never comes back with its data")
             );
         }
+        let was_missed = self.mesh.down().contains(&name);
+        let addresses = self.take_over(name, now);
+        Ok(self.reply_when_saved(api::TakenOver { addresses }).changed_if(was_missed || addresses > 0))
+    }
+
+    /// Returns the host that [`Self::remove_peer`] would refuse to remove because it is reachable.
+    pub fn find_reachable_peer(&self, peer: &str) -> Option<PeerName> {
+        self.mesh.find_dead_peer(peer).ok().filter(|name| self.mesh.reachable().contains(name))
+    }
+
+    /// Takes over the addresses of an unreachable host, and forgets the host. Returns the number of addresses.
+    pub(crate) fn take_over(&mut self, name: PeerName, now: Now) -> u64 {
         self.set_uptime(now);
         let addresses = convert::saturating_count(self.mesh.ipam.take_over(name, now.instant));
         info!(peer = %name, addresses, "took over the addresses of a peer");
@@ -370,7 +389,7 @@ impl Peer {
             // The ring does not always tell. A host that misses the notice forgets the removed one within a day.
             notify(self.mesh.reachable(), REMOVED, &name, &mut self.mesh, now);
         }
-        Ok(self.reply_when_saved(api::TakenOver { addresses }))
+        addresses
     }
 
     pub(crate) fn forget_removed(&mut self, host: PeerName, now: Now) {
@@ -416,8 +435,8 @@ impl Peer {
     /// Gives the host an address in the network. The reply waits until it and its rules are there.
     pub fn expose(&mut self, request: &api::Expose) -> Outcome<()> {
         let ticket = self.reply(Save::Required, Enforce::Exposure);
-        self.exposure.expose(ticket, request);
-        Ok(ticket.with(()))
+        let is_changed = self.exposure.expose(ticket, request);
+        Ok(ticket.with(()).changed_if(is_changed))
     }
 
     /// Takes an address of the host out of the network.
@@ -443,8 +462,8 @@ impl Peer {
     pub fn connect(&mut self, request: &api::Connect, now: Now) -> Outcome<()> {
         let targets = parse_targets(&request.targets)?;
         self.mesh.router.renew_names(&targets);
-        self.mesh.router.connect(&targets, request.replace, now.instant);
-        Ok(self.reply_when_saved(()))
+        let is_changed = self.mesh.router.connect(&targets, request.replace, now.instant);
+        Ok(self.reply_when_saved(()).changed_if(is_changed))
     }
 
     /// Stops dialling these targets.
@@ -453,9 +472,9 @@ impl Peer {
         if !self.trust.is_enforced() {
             self.upkeep.fleet.forget(&targets, &mut self.mesh);
         }
-        self.mesh.router.forget(&targets, now.instant);
+        let is_changed = self.mesh.router.forget(&targets, now.instant);
         self.update_fleet(now);
-        Ok(self.reply_when_saved(()))
+        Ok(self.reply_when_saved(()).changed_if(is_changed))
     }
 
     /// Waits for other hosts. The reply carries [`ReplyData::Findings`].
@@ -522,7 +541,7 @@ impl Peer {
     }
 
     /// Replies once all that has changed is on the disk, or with the reason why it is not.
-    fn reply_when_saved<T>(&mut self, value: T) -> Pending<T> {
+    pub(crate) fn reply_when_saved<T>(&mut self, value: T) -> Pending<T> {
         self.reply(Save::Required, Enforce::No).with(value)
     }
 

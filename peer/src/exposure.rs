@@ -62,7 +62,8 @@ impl Exposure {
             .collect();
     }
 
-    pub(crate) fn expose(&mut self, ticket: Ticket, request: &api::Expose) {
+    /// Adds an address or changes its settings. Returns false if it is exposed in this way already.
+    pub(crate) fn expose(&mut self, ticket: Ticket, request: &api::Expose) -> bool {
         let addr = request.cidr.addr();
         let before = self.addresses.get(&addr).copied();
         let exposed = ExposedAddress {
@@ -71,10 +72,12 @@ impl Exposure {
             // The containers that use it as their gateway are still there.
             gateway: request.gateway || before.is_some_and(|before| before.gateway),
         };
-        if before != Some(exposed) {
-            self.addresses.insert(addr, exposed);
-            self.undo.insert(ticket, (addr, before));
+        if before == Some(exposed) {
+            return false;
         }
+        self.addresses.insert(addr, exposed);
+        self.undo.insert(ticket, (addr, before));
+        true
     }
 
     pub(crate) fn hide(&mut self, cidr: Cidr) {

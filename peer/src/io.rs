@@ -168,11 +168,30 @@ pub struct Pending<T> {
     pub ticket: Ticket,
     /// The command's result, which is valid only if the reply is a success.
     pub value: T,
+    /// True if the command changes something that an operator has asked for. Reports of engines do not count.
+    pub is_changed: bool,
 }
 
 impl Ticket {
     pub(crate) fn with<T>(self, value: T) -> Pending<T> {
-        Pending { ticket: self, value }
+        Pending { ticket: self, value, is_changed: false }
+    }
+}
+
+impl<T> Pending<T> {
+    /// Replaces the command's result.
+    pub fn with<U>(self, value: U) -> Pending<U> {
+        Pending { ticket: self.ticket, value, is_changed: self.is_changed }
+    }
+
+    /// Records that the command changes something, if `is_changed`.
+    pub(crate) fn changed_if(self, is_changed: bool) -> Self {
+        Self { is_changed: self.is_changed || is_changed, ..self }
+    }
+
+    /// Records that the command changes something.
+    pub(crate) fn changed(self) -> Self {
+        self.changed_if(true)
     }
 }
 
@@ -233,4 +252,6 @@ pub struct AttachResult {
     pub former_labels: Labels,
     /// Messages about problems that did not fail the attach.
     pub notes: Vec<String>,
+    /// True if the container has got a new address, interface or name, or other labels.
+    pub is_changed: bool,
 }

@@ -56,6 +56,7 @@ mod staging;
 pub mod state;
 mod status;
 mod survey;
+mod takeovers;
 mod time;
 mod trust;
 mod waits;
@@ -91,12 +92,13 @@ pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
 pub use self::objects::trust::Cancellation;
 pub use self::passwords::PasswordOrigin;
-pub use self::problems::find_problems;
+pub use self::problems::{Check, find_problems, keep_problems_of};
 pub use self::review::LastRun;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, Judge, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
+pub use self::takeovers::TAKEOVER_TIMEOUT;
 pub use self::time::{Now, run_number};
 pub use self::trust::EPHEMERAL_TIMEOUT;
 pub use self::trust::joining::{Joined, Joining, Verdict};
@@ -125,6 +127,7 @@ use self::passwords::Passwords;
 use self::remembered_warnings::RememberedWarnings;
 use self::state::{KnownHosts, State};
 use self::survey::Surveys;
+use self::takeovers::Takeovers;
 use self::trust::{Registrar, Trust};
 use self::waits::Waits;
 
@@ -203,6 +206,7 @@ pub struct Peer {
     discovery: Discovery,
     journal: Journal,
     waits: Waits,
+    takeovers: Takeovers,
     /// The commands that wait for the allocator, with the address that each is about.
     allocations: BTreeMap<Ticket, Option<AddressRequest>>,
     attaches: Attaches,
@@ -310,6 +314,7 @@ impl Peer {
             discovery: Discovery::new(now),
             journal: Journal::default(),
             waits: Waits::default(),
+            takeovers: Takeovers::default(),
             allocations: BTreeMap::new(),
             attaches: Attaches::default(),
             upkeep: Upkeep {
@@ -420,6 +425,7 @@ impl Peer {
                 self.mesh.end_turn();
                 return None;
             } else {
+                self.advance_takeovers(now);
                 self.derive(now);
                 self.flush_outbox(now);
                 self.advance_waits(now);
@@ -441,6 +447,7 @@ impl Peer {
             (self.passwords.poll_timeout(), "commit"),
             (self.surveys.poll_timeout(), "survey"),
             (self.waits.poll_timeout(), "other hosts"),
+            (self.takeovers.poll_timeout(), "takeover"),
             (self.trust.poll_timeout(), "unlocked key or departure"),
             (self.containers.dry_run_labels.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),

@@ -71,6 +71,17 @@ fn the_daemon_depends_on_no_command_line_crate() {
     }
 }
 
+/// The router decides, so a command that needs the peer's code lacks a call of the API.
+#[test]
+fn no_crate_of_the_commands_uses_the_peer() {
+    let workspace = workspace();
+    let commands: Vec<_> = workspace.iter().filter(|(_, package)| package.sources.starts_with("cli")).collect();
+    assert!(commands.len() > 1, "the folder cli has no crates");
+    for (name, package) in commands {
+        assert!(!package.uses.iter().any(|used| used == "weft-peer"), "{name} uses weft-peer");
+    }
+}
+
 fn upward_dependencies(workspace: &Workspace) -> Vec<String> {
     let layers = layers();
     let mut found = Vec::new();

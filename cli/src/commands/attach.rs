@@ -247,9 +247,7 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> CommandResult 
         Err(error) => return Err(with_holder(caller, error.into(), &addresses).await),
     };
     caller.print_notes(&attached.notes);
-    if attached.has_changed_interface {
-        caller.output.set_changed(true);
-    }
+    caller.output.record_change(attached.has_changed_interface);
 
     if let Target::Docker(name) = &target {
         let extra_hosts = &args.weave.add_host;
@@ -291,6 +289,7 @@ pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Command
     if addresses.is_empty() && freed.is_empty() {
         caller.output.note(&format!("{target} is not on the network"));
     }
+    caller.output.record_change(!freed.is_empty());
     show_addresses(caller, freed)
 }
 
@@ -314,6 +313,7 @@ pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> Comm
         let note = "the host has no such address: nothing was detached; `weft ps` lists its addresses";
         caller.output.note(note);
     }
+    caller.output.record_change(!freed.is_empty());
     show_addresses(caller, freed)
 }
 
@@ -337,7 +337,7 @@ pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bo
     let list = bridge_link::list_beside(caller.client.socket());
     if undo {
         let was_joined = bridge_link::disconnect(&links, &list, other).await?;
-        caller.output.set_changed(was_joined);
+        caller.output.record_change(was_joined);
         if !was_joined {
             let note = format!("{other} was not on the network");
             caller.output.note(&note);
@@ -345,7 +345,7 @@ pub(super) async fn attach_bridge(caller: &mut Caller, bridge: &Ifname, undo: bo
         return Ok(());
     }
     let network = caller.client.network().await?;
-    caller.output.set_changed(bridge_link::join(&links, &list, (&network.bridge, other)).await?);
+    caller.output.record_change(bridge_link::join(&links, &list, (&network.bridge, other)).await?);
     Ok(())
 }
 

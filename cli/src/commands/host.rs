@@ -5,7 +5,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tokio::time::Instant;
 use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report, Router};
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
@@ -21,9 +20,6 @@ use super::host_paths::{self, PathsArgs};
 use super::network;
 use super::revoke::{self, RevokeArgs};
 use crate::commands::launch::greeting::{is_named, outcomes};
-
-/// The time in which hosts notice that a router was killed.
-const DEATH_NOTICE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// List, connect and remove hosts
 #[derive(Debug, Clone, Subcommand)]
@@ -352,9 +348,8 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
         addresses: u64,
     }
     let mut taken = Vec::new();
-    let deadline = Instant::now() + DEATH_NOTICE_TIMEOUT;
     for peer in peers {
-        match super::revoke::take_over(&caller.client, peer, deadline).await {
+        match caller.client.take_over(peer).await {
             Ok(answer) => taken.push(TakenOver { peer, addresses: answer.addresses }),
             Err(error) if weave::is_called_as_weave() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });

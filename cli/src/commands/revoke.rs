@@ -2,21 +2,20 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::{Instant, sleep};
+use weft_api::CallError;
 use weft_api::roster::{Change, HostRole};
-use weft_api::trust::{Host, RevokeHosts};
-use weft_api::types::{Revoke, Revoked, TakenOver};
-use weft_api::{CallError, Client};
+use weft_api::trust::{RevokeHosts, RevokedHosts, Takeover};
+use weft_api::types::{Revoke, Revoked};
 use weft_settings::password::{generate_revocation_password, is_revocation_password};
 use weft_terminal::caller::{Caller, CommandResult, is_interactive};
 use weft_terminal::output::lines;
+use weft_wire::PeerName;
 
 use crate::commands::admin::{nicknames, warn_of_signed_items};
 use crate::commands::missed::MissedHosts;
@@ -94,23 +93,20 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> CommandResult 
     // Print the password now: the hosts have it already, and this process may be killed while it waits.
     let print_result = if caller.output.is_json() { None } else { Some(caller.output.text(&lines(&generated))) };
     let mut outcome = PasswordRevocation { id: revoked.id.clone(), password: generated, hosts: 0, addresses: 0 };
-    let finishing = finish_revocation(caller, &request.hosts, &revoked, &mut outcome);
+    let finishing = await_new_password(caller, &revoked, &mut outcome);
     let finished = interrupts.during(finishing).await;
     caller.output.note("put the new password where each host reads its password from, such as /etc/default/weft");
     print_result
         .unwrap_or_else(|| caller.output.json(&outcome))
         .context("the hosts have a new password: make another one with `weft password add`")?;
-    finished.context(
-        "interrupted: the hosts are revoked, but they keep their addresses for a day unless you run `weft host remove HOST` for each",
-    )
+    finished.context("interrupted: the hosts are revoked, and the router goes on to take their addresses over")
 }
 
-/// Waits until the remaining hosts have the new password, and takes over the addresses of the revoked hosts in `gone`.
-async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revoked, outcome: &mut PasswordRevocation) {
-    let deadline = Instant::now() + REVOCATION_TIMEOUT;
-    let switched_hosts = wait_for_new_password(&caller.client, revoked, deadline).await;
-    outcome.hosts = switched_hosts.unwrap_or_default();
-    let hosts = outcome.hosts;
+/// Waits until the remaining hosts have the new password, and the router has taken over the revoked hosts' addresses.
+async fn await_new_password(caller: &mut Caller, revoked: &Revoked, outcome: &mut PasswordRevocation) {
+    let Takeover { addresses, switched: hosts, .. } = await_takeover(caller, revoked.gone.clone()).await;
+    outcome.hosts = hosts;
+    outcome.addresses = addresses;
     let all = revoked.hosts;
     let id = &revoked.id;
     caller.output.note(&if hosts >= all {
@@ -120,19 +116,14 @@ async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revok
             "{hosts} of {all} hosts have the new password, {id}; launch the others with it: `weft host list` shows who is missing"
         )
     });
-    outcome.addresses = take_all_over(caller, gone, deadline).await;
 }
 
 async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> CommandResult {
     let listed = caller.client.roster().await?.hosts;
-    let revoked_before = caller.client.trust().await?.revoked;
     let request = RevokeHosts { hosts };
-    let kept = caller.client.revoke_hosts(&request).await?;
-    let after = caller.client.trust().await?;
+    let RevokedHosts { kept, revoked: newly_revoked, gone } = caller.client.revoke_hosts(&request).await?;
 
     warn_of_signed_items(caller, &kept);
-    let mut newly_revoked = after.revoked.clone();
-    newly_revoked.retain(|host| !revoked_before.iter().any(|before| before.name == host.name));
     for host in &newly_revoked {
         match listed.iter().find(|listed| listed.name == host.name) {
             Some(listed) if listed.holds_key => caller.output.note(&format!(
@@ -146,16 +137,14 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
             Some(_) | None => {}
         }
     }
-    for open in after.invitations.iter().filter(|invitation| invitation.reusable) {
+    for open in caller.client.trust().await?.invitations.iter().filter(|invitation| invitation.reusable) {
         caller.output.note(&format!(
             "whoever has the token of the invitation {0} can join again: cancel it with `weft invite --cancel {0}`",
             open.id
         ));
     }
     MissedHosts::note_unable(caller, "revocations").await;
-
-    let gone: Vec<String> = request.hosts.iter().flat_map(|host| ids_of_revoked(host, &after.revoked)).collect();
-    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
+    let addresses = await_takeover(caller, gone).await.addresses;
 
     // The router spares a host that has replaced a namesake, since a script may only be repeating its line.
     let mut untouched = Vec::new();
@@ -177,12 +166,6 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Command
     caller.output.note("if you go on, the one that is up is banned now");
     caller.confirm()?;
     Box::pin(revoke_certificates(caller, untouched)).await
-}
-
-/// Returns the ids of the revoked hosts with this nickname, which another host may have now, or else the text itself.
-fn ids_of_revoked(text: &str, revoked: &[Host]) -> Vec<String> {
-    let ids: Vec<_> = revoked.iter().filter(|host| host.nickname == text).map(|host| host.name.to_string()).collect();
-    if ids.is_empty() { vec![text.to_owned()] } else { ids }
 }
 
 /// Runs `weft invite --cancel ID --revoke`.
@@ -209,28 +192,23 @@ pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> CommandR
         }
     }
     MissedHosts::note_unable(caller, "revocations").await;
-    let gone: Vec<String> = revoked.iter().map(|host| host.name.to_string()).collect();
-    let addresses = take_all_over(caller, &gone, Instant::now() + REVOCATION_TIMEOUT).await;
+    let addresses = await_takeover(caller, revoked.iter().map(|host| host.name).collect()).await.addresses;
     caller.show(&json!({ "addresses": addresses, "revoked": revoked }), |_| String::new())
 }
 
-/// Takes over the addresses of revoked hosts; returns how many.
-async fn take_all_over(caller: &mut Caller, gone: &[String], deadline: Instant) -> u64 {
-    let mut addresses = 0;
-    for host in gone {
-        match take_over(&caller.client, host, deadline).await {
-            Ok(taken) => addresses += taken.addresses,
-            Err(error) => caller.output.note(&format!(
-                "the addresses of {host} are not free yet ({error}): run `weft host remove {host}` later"
-            )),
-        }
+/// Waits until the router has taken over the addresses of revoked hosts, and notes those for which it has not.
+async fn await_takeover(caller: &mut Caller, gone: Vec<PeerName>) -> Takeover {
+    let takeover = caller.client.await_takeover(gone).await.unwrap_or_else(|error| {
+        caller.output.note(&format!(
+            "the addresses of the revoked hosts may not be free yet ({error}): run `weft host remove HOST` for each later"
+        ));
+        Takeover::default()
+    });
+    for host in &takeover.remaining {
+        caller.output.note(&format!("the addresses of {host} are not free yet: run `weft host remove {host}` later"));
     }
-    addresses
+    takeover
 }
-
-/// The time that the remaining hosts may take to switch passwords, and the revoked one to become unreachable.
-const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
-const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of a revocation in a network with a password, as `--json` prints it.
 #[derive(Serialize)]
@@ -278,27 +256,4 @@ fn has_changed_nothing(error: &CallError) -> bool {
             | CallError::Connect { .. }
             | CallError::Refused { status: ..500, .. }
     )
-}
-
-/// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
-async fn wait_for_new_password(client: &Client, revoked: &Revoked, deadline: Instant) -> Result<usize, CallError> {
-    loop {
-        let passwords = client.passwords().await?.passwords;
-        let new = passwords.iter().find(|password| password.id == revoked.id);
-        let hosts = new.map_or(0, |new| new.hosts);
-        if hosts >= revoked.hosts || Instant::now() >= deadline {
-            return Ok(hosts);
-        }
-        sleep(REVOCATION_POLL_INTERVAL).await;
-    }
-}
-
-/// Takes over a host's addresses once it is unreachable.
-pub(super) async fn take_over(client: &Client, host: &str, deadline: Instant) -> Result<TakenOver, CallError> {
-    loop {
-        match client.take_over(host).await {
-            Err(error) if error.is_conflict() && Instant::now() < deadline => sleep(REVOCATION_POLL_INTERVAL).await,
-            answer => return answer,
-        }
-    }
 }

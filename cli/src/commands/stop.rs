@@ -24,7 +24,10 @@ pub(super) async fn run(caller: &mut Caller) -> CommandResult {
             Ok(())
         }
         Err(error) => Err(error.into()),
-        Ok(()) => wait_until_stopped(&caller.client).await,
+        Ok(()) => {
+            caller.output.record_change(true);
+            wait_until_stopped(&caller.client).await
+        }
     }
 }
 

@@ -54,33 +54,34 @@ pub fn aside(path: &Path) -> PathBuf {
     path.with_extension("before-weft")
 }
 
-/// Puts a link to weft at this path, and keeps what was there.
-pub fn replace(path: &Path) -> anyhow::Result<()> {
+/// Puts a link to weft at this path, and keeps what was there. Returns false if the link is there already.
+pub fn replace(path: &Path) -> anyhow::Result<bool> {
     set_aside_and_link(path).with_context(|| format!("cannot put a link to weft at {}", path.display()))
 }
 
-fn set_aside_and_link(path: &Path) -> std::io::Result<()> {
+fn set_aside_and_link(path: &Path) -> std::io::Result<bool> {
     if path.symlink_metadata().is_ok() && !is_ours(path) {
         fs::rename(path, aside(path))?;
     }
     let (folder, name) = split(path);
-    setup::link(folder, name)?;
-    Ok(())
+    setup::link(folder, name)
 }
 
-/// Removes the link to weft at this path, and puts the original program back.
-pub fn restore(path: &Path) -> anyhow::Result<()> {
+/// Removes the link to weft at this path, and puts the original program back. Returns false if there is neither.
+pub fn restore(path: &Path) -> anyhow::Result<bool> {
     unlink_and_put_back(path).with_context(|| format!("cannot put {} back", path.display()))
 }
 
-fn unlink_and_put_back(path: &Path) -> std::io::Result<()> {
-    if is_ours(path) {
+fn unlink_and_put_back(path: &Path) -> std::io::Result<bool> {
+    let is_linked = is_ours(path);
+    if is_linked {
         fs::remove_file(path)?;
     }
-    if aside(path).symlink_metadata().is_ok() && path.symlink_metadata().is_err() {
+    let is_aside = aside(path).symlink_metadata().is_ok() && path.symlink_metadata().is_err();
+    if is_aside {
         fs::rename(aside(path), path)?;
     }
-    Ok(())
+    Ok(is_linked || is_aside)
 }
 
 fn split(path: &Path) -> (&Path, &str) {
@@ -101,12 +102,12 @@ mod tests {
         assert!(!is_script(&path));
         fs::write(&path, script).unwrap();
         assert!(is_script(&path));
-        for _ in 0..2 {
-            replace(&path).unwrap();
+        for is_first in [true, false] {
+            assert_eq!(replace(&path).unwrap(), is_first);
             assert!(is_ours(&path) && !is_script(&path));
         }
-        for _ in 0..2 {
-            restore(&path).unwrap();
+        for is_first in [true, false] {
+            assert_eq!(restore(&path).unwrap(), is_first);
             assert_eq!(fs::read_to_string(&path).unwrap(), script);
         }
     }

@@ -30,6 +30,26 @@ pub(crate) enum Event {
 
 type Call = Box<dyn FnOnce(&mut Daemon, Now) + Send>;
 
+/// The result of a command, and whether it has changed anything.
+#[derive(Debug)]
+pub(crate) struct Completed<T> {
+    pub(crate) value: T,
+    pub(crate) is_changed: bool,
+}
+
+impl<T> Completed<T> {
+    /// Moves a command's fact of a change beside its value.
+    pub(crate) fn of(pending: Pending<T>) -> Pending<Self> {
+        let Pending { ticket, value, is_changed } = pending;
+        Pending { ticket, value: Self { value, is_changed }, is_changed }
+    }
+
+    /// Replaces the value.
+    pub(crate) fn with<U>(self, value: U) -> Completed<U> {
+        Completed { value, is_changed: self.is_changed }
+    }
+}
+
 /// A handle that runs functions in the event loop.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle(pub(crate) mpsc::Sender<Event>);
@@ -73,6 +93,14 @@ impl Handle {
         Ok(self.request(|daemon, now| command(&mut daemon.peer, now)).await?.0)
     }
 
+    /// Runs a command whose caller is told whether it has changed anything, and waits for its reply.
+    pub(crate) async fn complete<T: Send + 'static>(
+        &self,
+        command: impl FnOnce(&mut Peer, Now) -> Result<Pending<T>, Failure> + Send + 'static,
+    ) -> Result<Completed<T>, Failure> {
+        self.command(|peer, now| command(peer, now).map(Completed::of)).await
+    }
+
     /// Runs a command, and returns its value and the data of its reply. The command is cancelled if this future is
     /// dropped first.
     pub(crate) async fn request<T: Send + 'static>(
@@ -82,7 +110,7 @@ impl Handle {
         let mut guard = CancelOnDrop(Some(self.clone()));
         let (reply, answer) = oneshot::channel();
         let started = self.call(|daemon, now| -> Result<T, Failure> {
-            let Pending { ticket, value } = command(daemon, now)?;
+            let Pending { ticket, value, .. } = command(daemon, now)?;
             daemon.io.waiting.replies.insert(ticket, reply);
             Ok(value)
         });

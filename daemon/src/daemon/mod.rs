@@ -32,7 +32,7 @@ use weft_wire::Nickname;
 
 use self::advertised::AdvertisedNames;
 pub(crate) use self::forwarding::{Forwarder, dns_address};
-pub(crate) use self::handle::{Event, Handle};
+pub(crate) use self::handle::{Completed, Event, Handle};
 pub(crate) use self::io::{Io, Waiters};
 pub(crate) use self::succession::{Succession, inherited_taps};
 use self::watchdog::TurnTimer;

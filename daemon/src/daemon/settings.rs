@@ -48,7 +48,8 @@ fn apply_changes(daemon: &mut Daemon, newer: &Settings, now: Now) {
 }
 
 /// Gives one setting a value as it would be typed, or its default if that is empty, for `weft settings set`.
-pub(crate) async fn change(daemon: &Handle, name: String, text: &str) -> Result<(), Failure> {
+/// Returns whether it had another value.
+pub(crate) async fn change(daemon: &Handle, name: String, text: &str) -> Result<bool, Failure> {
     let definition = table::find(&name).map_err(|error| not_reloadable(error.to_string()))?;
     if !is_reloadable(&name) {
         return Err(not_reloadable(format!("{name} cannot change while the router runs")));
@@ -67,8 +68,8 @@ fn is_reloadable(name: &str) -> bool {
     RELOADABLE.iter().any(|(other, _)| *other == name)
 }
 
-/// Puts a value of one of the [`RELOADABLE`] settings into force.
-fn apply(daemon: &mut Daemon, value: &Value, now: Now) -> anyhow::Result<()> {
+/// Puts a value of one of the [`RELOADABLE`] settings into force. Returns whether it had another value.
+fn apply(daemon: &mut Daemon, value: &Value, now: Now) -> anyhow::Result<bool> {
     let name = value.definition.name;
     let settings = daemon.settings.with(value.clone())?;
     match RELOADABLE.iter().find(|(other, _)| *other == name).and_then(|(_, changed)| *changed) {
@@ -78,7 +79,8 @@ fn apply(daemon: &mut Daemon, value: &Value, now: Now) -> anyhow::Result<()> {
         }
         None => log::set_level(settings.log_level).map_err(anyhow::Error::msg)?,
     }
+    let is_changed = daemon.settings.listed().iter().any(|old| old.name == name && old.value != value.to_string());
     daemon.settings = settings;
     info!("{name} is {:?} now ({})", value.to_string(), value.source);
-    Ok(())
+    Ok(is_changed)
 }

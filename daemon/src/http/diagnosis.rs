@@ -7,19 +7,24 @@ use std::time::Duration;
 use axum::extract::{Path, State};
 use axum::routing::{get, post, put};
 use axum::{Json, Router};
+use tokio::time::sleep;
 use weft_api::container_fault::{self, ContainerFault};
 use weft_api::directory::Containers;
 use weft_api::discovery::Listing;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::monitoring::{ContainerTraffic, Problem};
 use weft_api::paths::HostPaths;
-use weft_api::survey::Survey;
+use weft_api::survey::{Survey, SurveyOptions};
 use weft_api::{gateway_bridge, routes};
-use weft_peer::{Failure, Goal, NetworkSnapshot, Now, Peer, Pending, ReplyData, SurveyDetails};
+use weft_peer::{
+    Check, Failure, Goal, NetworkSnapshot, Now, Peer, Pending, ReplyData, SurveyDetails, keep_problems_of,
+};
+use weft_settings::parse::peer_name;
 use weft_wire::PeerName;
 
 use super::{Body, Reply, Segment, command, query};
 use crate::daemon::Handle;
+use crate::host::clock::now;
 use crate::host::{inspection, traffic};
 
 /// The longest wait for a change of the discovered containers or of the copies, well within the patience of a client.
@@ -72,13 +77,31 @@ async fn run_survey(
     }
 }
 
-async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
-    let (survey, _) = run_survey(&daemon, Peer::survey).await?;
+async fn survey(State(daemon): State<Handle>, Body(options): Body<SurveyOptions>) -> Reply<Json<Survey>> {
+    let mut check = Check::default();
+    loop {
+        let mut survey = judged_survey(&daemon).await?;
+        if let Some(host) = &options.host {
+            keep_problems_of(&mut survey, host, peer_name(host).ok())?;
+        }
+        if !options.lasting {
+            return Ok(Json(survey));
+        }
+        if let Some(lasting) = check.handle_problems(survey.problems, now()) {
+            survey.problems = lasting;
+            return Ok(Json(survey));
+        }
+        sleep(Check::PAUSE).await;
+    }
+}
+
+async fn judged_survey(daemon: &Handle) -> Result<Survey, Failure> {
+    let (survey, _) = run_survey(daemon, Peer::survey).await?;
     let mut survey = daemon.call(|daemon, now| daemon.peer.judge(survey, now)).await?;
     let usage = daemon.examine(Peer::network_snapshot, NetworkSnapshot::usage).await?;
     let unused = usage.notes(&survey);
     survey.notes.extend(unused);
-    Ok(Json(survey))
+    Ok(survey)
 }
 
 pub(super) async fn traffic(daemon: &Handle) -> Reply<Vec<ContainerTraffic>> {

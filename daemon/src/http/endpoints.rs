@@ -12,7 +12,7 @@ use weft_wire::NetworkKey;
 
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, addresses, command, gateways, query, services};
-use crate::daemon::{Daemon, Handle};
+use crate::daemon::{Completed, Daemon, Handle};
 use crate::kubernetes::PodRef;
 
 pub(super) fn routes() -> Router<Handle> {
@@ -83,7 +83,7 @@ async fn attach(
     State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
     Body(UniqueKeys(mut request)): Body<UniqueKeys<Attach>>,
-) -> Reply<Json<Attached>> {
+) -> Reply<Completed<Attached>> {
     let key = request.network.clone();
     let is_made = request.is_made;
     // The interface of Docker's plugin, which asks for no address, is not in its container yet.
@@ -107,14 +107,14 @@ async fn attach(
     } else if is_routed {
         attached.routes = gateways::routes_of(&daemon, container).await?.routes;
     }
-    Ok(Json(attached))
+    Ok(Completed { value: attached, is_changed: registered.is_changed })
 }
 
 async fn set_labels(
     State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
     Body(UniqueKeys(mut labels)): Body<UniqueKeys<SetLabels>>,
-) -> Reply<Json<FormerLabels>> {
+) -> Reply<Completed<FormerLabels>> {
     check_labels(&labels)?;
     if labels.operator.is_some() {
         daemon.command(|peer, _| peer.probe_disk()).await?;
@@ -122,9 +122,9 @@ async fn set_labels(
     let pod = fetch_pod_labels(&daemon, &mut labels).await?;
     let former = daemon.request(move |daemon, now| {
         update_pod_labels(daemon, pod, &mut labels, now);
-        daemon.peer.endpoints(now).set_labels(&container, labels)
+        daemon.peer.endpoints(now).set_labels(&container, labels).map(Completed::of)
     });
-    Ok(Json(former.await?.0))
+    Ok(former.await?.0)
 }
 
 /// Replaces an engine's labels with those of the API server, if they name a pod; returns the pod.

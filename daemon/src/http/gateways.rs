@@ -11,7 +11,7 @@ use weft_rules::manifest::Manifest;
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, manifests};
-use crate::daemon::Handle;
+use crate::daemon::{Completed, Handle};
 
 pub(super) fn routes() -> Router<Handle> {
     let remove = command(|peer, Segment::<String>(name), now| peer.remove(Kind::Gateway, &name, now));
@@ -25,13 +25,13 @@ pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gatewa
     Ok(Json(api::Gateways { gateways: daemon.examine(view, GatewayView::describe_all).await? }))
 }
 
-async fn apply(State(daemon): State<Handle>, Body(spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
+async fn apply(State(daemon): State<Handle>, Body(spec): Body<api::Gateway>) -> Reply<Completed<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
     let name = spec.name.clone();
-    manifests::apply_one(&daemon, Manifest::Gateway(spec)).await?;
+    let applied = manifests::apply_one(&daemon, Manifest::Gateway(spec)).await?;
     wait_for(&daemon, Goal::Gateway(name.clone())).await?;
     let found = daemon.examine(view, move |view| view.describe(&name)).await?;
-    Ok(Json(found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?))
+    Ok(applied.with(found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?))
 }
 
 fn view(peer: &Peer) -> GatewayView {

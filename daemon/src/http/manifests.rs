@@ -12,12 +12,12 @@ use weft_api::manifest::{AppliedManifests, ApplyManifests};
 use weft_api::roster::Change;
 use weft_api::{Cidr, routes};
 use weft_gossip::Kind;
-use weft_peer::{Batch, Failure, Peer, Pending, Plan};
+use weft_peer::{Batch, Failure, Peer, Plan};
 use weft_rules::manifest::Manifest;
 
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, addresses, command};
-use crate::daemon::Handle;
+use crate::daemon::{Completed, Handle};
 
 /// The longest wait for one address, whose owner may be down.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,11 +61,11 @@ pub(super) async fn plan(daemon: &Handle, manifests: &[Manifest], prunes: bool) 
 }
 
 /// Applies one manifest for a caller that needs no plan.
-pub(super) async fn apply_one(daemon: &Handle, manifest: Manifest) -> Result<(), Failure> {
+pub(super) async fn apply_one(daemon: &Handle, manifest: Manifest) -> Result<Completed<()>, Failure> {
     let copy = [manifest.clone()];
     daemon.command(move |peer, now| peer.prepare(&copy, now)).await?;
     let batch = batch(daemon, &[manifest], false, true).await?;
-    daemon.command(move |peer, now| peer.apply(&batch, now)).await
+    daemon.complete(move |peer, now| peer.apply(&batch, now)).await
 }
 
 /// Applies manifests. A first plan without addresses makes sure that none is reserved for documents with a mistake.
@@ -73,8 +73,8 @@ async fn make(daemon: &Handle, manifests: &[Manifest], prunes: bool) -> Result<P
     plan(daemon, manifests, prunes).await?;
     let batch = batch(daemon, manifests, prunes, true).await?;
     let made = daemon.command(move |peer, now| {
-        let value = peer.plan(&batch, now)?;
-        Ok(Pending { value, ticket: peer.apply(&batch, now)?.ticket })
+        let plan = peer.plan(&batch, now)?;
+        Ok(peer.apply(&batch, now)?.with(plan))
     });
     made.await
 }

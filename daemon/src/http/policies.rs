@@ -21,7 +21,7 @@ use weft_rules::policy::{self, Packet, admit, denied};
 use super::diagnosis::wait_for;
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command, manifests};
-use crate::daemon::Handle;
+use crate::daemon::{Completed, Handle};
 use crate::host::clock::now;
 use crate::metrics::Totals;
 
@@ -53,7 +53,7 @@ async fn host_addresses(State(daemon): State<Handle>) -> Reply<Json<api::HostAdd
 async fn apply(
     State(daemon): State<Handle>,
     Body(UniqueKeys(body)): Body<UniqueKeys<api::ApplyPolicies>>,
-) -> Reply<Json<api::AppliedPolicies>> {
+) -> Reply<Completed<api::AppliedPolicies>> {
     let policies = admit(&body.manifests).map_err(|rejected| {
         let name = body
             .manifests
@@ -64,6 +64,7 @@ async fn apply(
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
     let as_manifests = Vec::from_iter(policies.iter().cloned().map(Manifest::Policy));
+    let mut is_changed = false;
     let described = if body.dry_run {
         manifests::plan(&daemon, &as_manifests, false).await?;
         let since = now().unix_seconds();
@@ -77,7 +78,7 @@ async fn apply(
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();
         // This fetches the labels of other hosts' containers, on which a refusal may rest.
         daemon.command(move |peer, now| peer.prepare(&as_manifests, now)).await?;
-        daemon.command(move |peer, now| peer.apply_policies(&policies, now)).await?;
+        is_changed = daemon.complete(move |peer, now| peer.apply_policies(&policies, now)).await?.is_changed;
         wait_for(&daemon, Goal::Labels).await?;
         daemon
             .examine(view, move |view| {
@@ -86,7 +87,7 @@ async fn apply(
             })
             .await?
     };
-    Ok(Json(api::AppliedPolicies { policies: described }))
+    Ok(Completed { value: api::AppliedPolicies { policies: described }, is_changed })
 }
 
 async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>) -> Reply<Json<api::TestedPolicies>> {

@@ -14,7 +14,7 @@ use weft_rules::service::check;
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, manifests};
-use crate::daemon::Handle;
+use crate::daemon::{Completed, Handle};
 
 /// The longest time that the start of a container is delayed for services.
 const MAX_START_DELAY: Duration = Duration::from_secs(2);
@@ -38,25 +38,32 @@ pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>,
     daemon.examine(view, ServiceView::describe_all).await
 }
 
-async fn apply(State(daemon): State<Handle>, Body(request): Body<api::ServiceSpec>) -> Reply<Json<api::ServiceStatus>> {
+async fn apply(
+    State(daemon): State<Handle>,
+    Body(request): Body<api::ServiceSpec>,
+) -> Reply<Completed<api::ServiceStatus>> {
     check(&request).map_err(Failure::bad)?;
     let name = request.name.clone();
-    manifests::apply_one(&daemon, Manifest::Service(request)).await?;
+    let applied = manifests::apply_one(&daemon, Manifest::Service(request)).await?;
     let taken_ports = wait_for(&daemon, Goal::Service(name.clone())).await?;
     let mut found = daemon
         .examine(view, move |view| view.describe(&name))
         .await?
         .ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
     found.trouble.extend(taken_ports);
-    Ok(Json(found))
+    Ok(applied.with(found))
 }
 
-async fn set_health(State(daemon): State<Handle>, Body(request): Body<api::SetHealth>) -> Reply<Json<api::HealthSet>> {
-    let addresses = daemon.command(move |peer, now| peer.endpoints(now).set_health(&request)).await?;
+async fn set_health(
+    State(daemon): State<Handle>,
+    Body(request): Body<api::SetHealth>,
+) -> Reply<Completed<api::HealthSet>> {
+    let Completed { value: addresses, is_changed } =
+        daemon.complete(move |peer, now| peer.endpoints(now).set_health(&request)).await?;
     let backends = addresses.clone();
     let services = daemon.query(move |peer| peer.status().services_of(&backends)).await?;
     let behind = wait_for(&daemon, Goal::Drain(addresses.clone())).await?;
-    Ok(Json(api::HealthSet { addresses, services, behind }))
+    Ok(Completed { value: api::HealthSet { addresses, services, behind }, is_changed })
 }
 
 fn view(peer: &Peer) -> ServiceView {

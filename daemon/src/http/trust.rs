@@ -6,11 +6,11 @@ use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use weft_api::roster::{Departed, SetScope};
 use weft_api::{routes, trust as api};
-use weft_peer::{Cancellation, Failure, Goal};
+use weft_peer::{Cancellation, Failure, Goal, TAKEOVER_TIMEOUT};
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, query, respond};
-use crate::daemon::Handle;
+use crate::daemon::{Completed, Handle};
 use crate::host::random;
 
 pub(super) fn routes() -> Router<Handle> {
@@ -22,6 +22,12 @@ pub(super) fn routes() -> Router<Handle> {
     let replace_keys = command(|peer, Body(request), now| peer.replace_keys(&request, &secret()?, now));
     let admin = put(command(|peer, Segment::<String>(host), now| peer.add_admin(&host, now)))
         .delete(command(|peer, Segment::<String>(host), now| peer.remove_admin(&host, now)));
+    let set_scope = command(|peer, (Segment::<String>(host), Body::<SetScope>(scope)), now| {
+        peer.set_scope(&host, &scope.namespaces, now)
+    });
+    let cancel = command(|peer, Segment::<String>(id), now| {
+        Ok(peer.cancel_invitation(&id, Cancellation::KeepHosts, now)?.with(()))
+    });
     let revoke_invited =
         command(|peer, Segment::<String>(id), now| peer.cancel_invitation(&id, Cancellation::RevokeHosts, now));
     let revoke = command(|peer, Body::<api::RevokeHosts>(request), now| peer.revoke_hosts(&request.hosts, now));
@@ -40,6 +46,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::INVITED_HOSTS, delete(revoke_invited))
         .route(routes::REVOCATIONS, post(revoke))
         .route(routes::REVOCATION, delete(lift))
+        .route(routes::TAKEOVER, post(await_takeover))
 }
 
 async fn trust(State(daemon): State<Handle>) -> Response {
@@ -50,23 +57,20 @@ async fn roster(State(daemon): State<Handle>) -> Response {
     respond(daemon.call(|daemon, now| daemon.peer.status().roster(now)).await)
 }
 
-async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Json<api::Invited>> {
+async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Completed<api::Invited>> {
     daemon.command(|peer, now| peer.found_if_paired(&[secret()?, secret()?], now)).await?;
     wait_for(&daemon, Goal::Founding).await?;
-    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
+    Ok(daemon.complete(move |peer, now| peer.invite(&request, secret()?, now)).await?)
 }
 
-async fn set_scope(
+async fn await_takeover(
     State(daemon): State<Handle>,
-    Segment(host): Segment<String>,
-    Body(scope): Body<SetScope>,
-) -> Response {
-    respond(daemon.command(move |peer, now| peer.set_scope(&host, &scope.namespaces, now)).await)
-}
-
-async fn cancel(State(daemon): State<Handle>, Segment(id): Segment<String>) -> Response {
-    let cancelled = daemon.command(move |peer, now| peer.cancel_invitation(&id, Cancellation::KeepHosts, now));
-    respond(cancelled.await.map(drop))
+    Body(api::AwaitTakeover { hosts }): Body<api::AwaitTakeover>,
+) -> Reply<Completed<api::Takeover>> {
+    let awaited = hosts.clone();
+    // The peer ends each takeover in its time.
+    daemon.until(2 * TAKEOVER_TIMEOUT, move |peer| !peer.is_taking_over(&awaited)).await?;
+    Ok(daemon.complete(move |peer, _| peer.report_takeover(&hosts)).await?)
 }
 
 async fn depart(State(daemon): State<Handle>) -> Reply<Json<Departed>> {

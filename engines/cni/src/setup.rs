@@ -26,13 +26,25 @@ pub(super) const VERSIONS_KEY: &str = "cniVersions";
 /// The first CNI version that has the command `STATUS`.
 pub(super) const STATUS_VERSION: &str = "1.1.0";
 
-/// Installs the plugin and the network configuration; returns the paths written.
+/// The files that setup has put in place.
+#[derive(Debug)]
+pub struct Installed {
+    /// The path of the plugin.
+    pub program: PathBuf,
+    /// The path of the network configuration.
+    pub network: PathBuf,
+    /// False if both were as they should be.
+    pub is_changed: bool,
+}
+
+/// Installs the plugin and the network configuration.
 ///
 /// # Errors
 /// A directory or file cannot be created.
-pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
-    let program = link(bin, NAME)?;
-    Ok([program, write_configuration(conf, false, ConfigVariant::Host)?])
+pub fn install(bin: &Path, conf: &Path) -> io::Result<Installed> {
+    let mut is_changed = link(bin, NAME)?;
+    is_changed |= write_configuration(conf, false, ConfigVariant::Host)?;
+    Ok(Installed { program: bin.join(NAME), network: conf.join(CONF), is_changed })
 }
 
 /// Installs the plugin and the network configuration on a Kubernetes node. The directories are the node's and this
@@ -41,10 +53,12 @@ pub fn install(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
 ///
 /// # Errors
 /// A directory or file cannot be created.
-pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
+pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<Installed> {
     let program = bin.join(NAME);
+    let own = File::open(env::current_exe()?)?;
+    let mut is_changed = !is_on_node(bin, conf) || program.metadata()?.len() != own.metadata()?.len();
     fs::create_dir_all(bin)?;
-    files::write(&program, 0o755, File::open(env::current_exe()?)?)?;
+    files::write(&program, 0o755, own)?;
     // A hard link keeps working if an earlier release replaces the program.
     let fresh = bin.join(format!(".{}-{}", portmap::NAME, std::process::id()));
     files::replace_entry(&bin.join(portmap::NAME), &fresh, |fresh| fs::hard_link(&program, fresh))?;
@@ -54,7 +68,8 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     if !bin.join(loopback::NAME).exists() {
         files::replace_entry(&bin.join(loopback::NAME), &fresh, |fresh| fs::copy(&program, fresh).map(drop))?;
     }
-    Ok([program, write_configuration(conf, has_portmap(bin), ConfigVariant::Node)?])
+    is_changed |= write_configuration(conf, has_portmap(bin), ConfigVariant::Node)?;
+    Ok(Installed { program, network: conf.join(CONF), is_changed })
 }
 
 /// Writes a node's network configuration anew, unless it has settings of the user's.
@@ -131,34 +146,42 @@ pub fn notes(conf: &Path) -> Vec<String> {
     notes
 }
 
-fn write_configuration(conf: &Path, has_portmap: bool, variant: ConfigVariant) -> io::Result<PathBuf> {
+/// Writes the network configuration, unless it has settings of the user's. Returns whether that changes it.
+fn write_configuration(conf: &Path, has_portmap: bool, variant: ConfigVariant) -> io::Result<bool> {
     fs::create_dir_all(conf)?;
     let network = conf.join(CONF);
-    if !is_user_edited(&network) {
-        let text = format!("{:#}\n", configuration(has_portmap, variant));
-        files::write(&network, 0o644, text.as_bytes())?;
+    if is_user_edited(&network) {
+        return Ok(false);
     }
-    Ok(network)
+    let text = format!("{:#}\n", configuration(has_portmap, variant));
+    let is_current = files::read(&network, files::MAX_SETTINGS_FILE_SIZE).is_ok_and(|old| old == text.as_bytes());
+    files::write(&network, 0o644, text.as_bytes())?;
+    Ok(!is_current)
 }
 
-/// Links this program into a directory under another name, replacing an earlier link to weft; returns the link's path.
+/// Links this program into a directory under another name, replacing an earlier link to weft. Returns false if the link
+/// is there already.
 ///
 /// # Errors
 /// Another file has that name, or the directory or the link cannot be created.
-pub fn link(dir: &Path, name: &str) -> io::Result<PathBuf> {
+pub fn link(dir: &Path, name: &str) -> io::Result<bool> {
     let link = dir.join(name);
+    let program = env::current_exe()?;
+    if fs::read_link(&link).is_ok_and(|target| target == program) {
+        return Ok(false);
+    }
     fs::create_dir_all(dir)?;
     unlink(dir, name)?;
     // A link follows when the program is upgraded.
-    symlink(env::current_exe()?, &link)?;
-    Ok(link)
+    symlink(program, &link)?;
+    Ok(true)
 }
 
-/// Removes the link that [`link`] created.
+/// Removes the link that [`link`] created. Returns whether there was one.
 ///
 /// # Errors
 /// There is no link but something else, such as the program itself, or it cannot be removed.
-pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
+pub fn unlink(dir: &Path, name: &str) -> io::Result<bool> {
     let path = dir.join(name);
     if is_foreign(&path) {
         let why = format!(
@@ -167,7 +190,15 @@ pub fn unlink(dir: &Path, name: &str) -> io::Result<()> {
         );
         return Err(io::Error::new(ErrorKind::AlreadyExists, why));
     }
-    files::remove_if_present(&path)
+    delete(&path)
+}
+
+/// Deletes a file. Returns whether there was one.
+fn delete(path: &Path) -> io::Result<bool> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        removed => removed.map(|()| true),
+    }
 }
 
 /// Returns whether the path holds a file or link that setup did not put there.
@@ -186,23 +217,25 @@ fn is_foreign(path: &Path) -> bool {
     !(path.ends_with(NAME) && read.is_ok() && magic == *b"\x7fELF")
 }
 
-/// Removes the network configuration, and the plugin unless Nomad and another engine share it.
+/// Removes the network configuration, and the plugin unless Nomad and another engine share it. Returns whether
+/// there was anything to remove.
 ///
 /// # Errors
 /// A file cannot be removed.
-pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
+pub fn remove(bin: &Path, conf: &Path) -> io::Result<bool> {
     let usual = [CONF_DIR, NOMAD_CONF_DIR].map(Path::new);
     let is_shared = bin == Path::new(BIN_DIR)
         && usual.iter().any(|dir| *dir != conf && dir.join(CONF).exists() && !is_user_edited(&dir.join(CONF)));
+    let mut is_changed = false;
     if !is_shared {
-        unlink(bin, NAME)?;
-        files::remove_if_present(&bin.join(portmap::NAME))?;
+        is_changed |= unlink(bin, NAME)?;
+        is_changed |= delete(&bin.join(portmap::NAME))?;
     }
     let network = conf.join(CONF);
-    if is_user_edited(&network) {
-        return Ok(());
+    if !is_user_edited(&network) {
+        is_changed |= delete(&network)?;
     }
-    files::remove_if_present(&network)
+    Ok(is_changed)
 }
 
 /// The variants of the network configuration that setup writes, or that earlier releases wrote.
@@ -273,7 +306,7 @@ mod tests {
         fs::write(bin.join("portmap"), "").unwrap();
         write_configuration(&conf, true, ConfigVariant::NodeWithoutStatus).unwrap();
         for _ in 0..2 {
-            let [program, network] = install_on_node(&bin, &conf).unwrap();
+            let Installed { program, network, .. } = install_on_node(&bin, &conf).unwrap();
             assert!(fs::symlink_metadata(&program).unwrap().is_file());
             let own = fs::metadata(env::current_exe().unwrap()).unwrap();
             let copy = fs::metadata(&program).unwrap();
@@ -294,7 +327,7 @@ mod tests {
         let bin = dir.path().join("bin");
         let conf = dir.path().join("net.d");
         for _ in 0..2 {
-            let [program, network] = install(&bin, &conf).unwrap();
+            let Installed { program, network, .. } = install(&bin, &conf).unwrap();
             assert_eq!(fs::read_link(program).unwrap(), env::current_exe().unwrap());
             let list: serde_json::Value = serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
             assert_eq!(list["plugins"][0]["type"], NAME);
@@ -310,14 +343,15 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let program = dir.path().join(DRIVER);
         fs::write(&program, "the program").unwrap();
-        for done in [link(dir.path(), DRIVER).map(drop), unlink(dir.path(), DRIVER)] {
+        for done in [link(dir.path(), DRIVER), unlink(dir.path(), DRIVER)] {
             let error = done.unwrap_err().to_string();
             assert!(error.contains("choose another directory"), "{error}");
             assert_eq!(fs::read(&program).unwrap(), b"the program");
         }
         fs::remove_file(&program).unwrap();
         for _ in 0..2 {
-            assert_eq!(link(dir.path(), DRIVER).unwrap(), program);
+            link(dir.path(), DRIVER).unwrap();
+            assert_eq!(fs::read_link(&program).unwrap(), env::current_exe().unwrap());
         }
         unlink(dir.path(), DRIVER).unwrap();
         assert!(fs::symlink_metadata(&program).is_err());
@@ -329,7 +363,7 @@ mod tests {
         let bin = dir.path().join("bin");
         let conf = dir.path();
         fs::write(conf.join("20-other.conf"), "{}").unwrap();
-        let [_, network] = install(&bin, conf).unwrap();
+        let network = install(&bin, conf).unwrap().network;
         assert!(notes(conf).concat().contains("no longer"));
         let edited = fs::read_to_string(&network).unwrap().replace("true", "false");
         fs::write(&network, &edited).unwrap();

@@ -102,7 +102,7 @@ pub async fn run(caller: &mut Caller, args: &TakeArgs) -> CommandResult {
         ));
     }
     let homes = Vec::from_iter(after.iter().filter(|copy| copy.role == Role::Home).map(|copy| &copy.host));
-    let result = json!({ "changed": before != after, "data": data, "homes": homes });
+    let result = json!({ "changed": caller.client.has_changed(), "data": data, "homes": homes });
     caller.show(&result, |_| format!("{service} of {project} has its home on {}\n", joined(&homes, " and ")))
 }
 

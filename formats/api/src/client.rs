@@ -18,11 +18,12 @@ mod trust;
 use std::io::{Error as IoError, ErrorKind};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -32,7 +33,7 @@ use weft_http::HttpError;
 use weft_wire::NetworkKey;
 
 use crate::paths::HostPaths;
-use crate::survey::{Located, Survey};
+use crate::survey::{Located, Survey, SurveyOptions};
 use crate::types::{
     AddName, AddPassword, AddedPassword, Bind, ChangeSetting, Connect, Expose, Forget, Found, HandedOver, Hide,
     JoinNetwork, LogLevel, Network, NetworkUsers, Passwords, Refusal, RemoveNames, RemovePassword, RemovedNames,
@@ -51,6 +52,8 @@ pub struct Client {
     last_absence: Option<Arc<Mutex<Option<Instant>>>>,
     /// True if the strings in responses are [escaped](Self::escaping).
     is_escaping: bool,
+    /// True once a call of this client, or of a copy of it, has changed something.
+    has_changed: Arc<AtomicBool>,
 }
 
 /// The result of a call.
@@ -68,7 +71,12 @@ enum Waits {
 impl Client {
     /// Creates a client for the router that listens on this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self { socket: values::socket(socket.into()), last_absence: None, is_escaping: false }
+        Self {
+            socket: values::socket(socket.into()),
+            last_absence: None,
+            is_escaping: false,
+            has_changed: Arc::default(),
+        }
     }
 
     /// Returns a client for use while containers start: it waits up to five seconds for a router that is down, and
@@ -90,6 +98,11 @@ impl Client {
     /// Returns the path of the router's socket.
     pub fn socket(&self) -> &Path {
         &self.socket
+    }
+
+    /// Returns whether the router has said that a call of this client, or of a copy of it, has changed something.
+    pub fn has_changed(&self) -> bool {
+        self.has_changed.load(Ordering::Relaxed)
     }
 
     /// Returns the router's full status report.
@@ -114,6 +127,14 @@ impl Client {
     /// Collects the status of every host. Takes a few seconds if one does not answer.
     pub async fn survey(&self) -> Called<Survey> {
         self.get(routes::SURVEY).await
+    }
+
+    /// Returns a survey with only the problems that last, of one host or of all. The router watches them for some seconds.
+    pub async fn check(&self, host: Option<String>) -> Called<Survey> {
+        // A router that hangs fails this call long before the next one.
+        self.network().await?;
+        let options = SurveyOptions { lasting: true, host };
+        self.within(CHECK_TIMEOUT, self.fetch_from_peers(Method::GET, routes::SURVEY, &options)).await?
     }
 
     /// Locates the containers that have an address.
@@ -382,10 +403,12 @@ impl Client {
             .await?
             .map_err(|source| self.connect_error(source))?;
         let exchange = exchange(stream, method, path, body);
-        match waits {
-            Waits::Router => self.within(RESPONSE_TIMEOUT, exchange).await?,
-            Waits::Peers => exchange.await,
-        }
+        let response = match waits {
+            Waits::Router => self.within(RESPONSE_TIMEOUT, exchange).await??,
+            Waits::Peers => exchange.await?,
+        };
+        self.has_changed.fetch_or(response.headers().contains_key(routes::CHANGED_HEADER), Ordering::Relaxed);
+        Ok(response.into_body())
     }
 
     async fn within<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Called<T> {
@@ -405,10 +428,10 @@ impl Client {
     }
 }
 
-/// Sends one request on a new connection; returns the response body on success.
-async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Bytes> {
+/// Sends one request on a new connection; returns the response on success.
+async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Response<Bytes>> {
     match weft_http::exchange(stream, request(method, path, body), MAX_RESPONSE_BYTES).await {
-        Ok(response) if response.status().is_success() => Ok(response.into_body()),
+        Ok(response) if response.status().is_success() => Ok(response),
         Ok(response) => Err(refused(response.status(), response.body())),
         Err(HttpError::Broken(source)) => Err(CallError::Broken { source }),
         Err(HttpError::TooLong) => Err(CallError::TooLong { path: path.to_owned() }),
@@ -484,6 +507,8 @@ const NO_BODY: Option<&()> = None;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for calls that the router answers by itself; ample even on a busy host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a check, which watches problems for up to 15 seconds and repeats its survey a few times.
+const CHECK_TIMEOUT: Duration = Duration::from_mins(2);
 /// Maximum response size: a report of a thousand peers with their links is a few megabytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 

@@ -20,6 +20,9 @@ use crate::{
 /// The router's default socket; root only.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weft.sock";
 
+/// The header by which a response says that its call has changed something.
+pub const CHANGED_HEADER: &str = "weft-changed";
+
 /// Returns the file that says why the service could not start a router on this control socket.
 pub fn failure_beside(socket: &std::path::Path) -> std::path::PathBuf {
     socket.with_extension("failure")
@@ -33,7 +36,7 @@ pub const METRICS: &str = "/metrics";
 pub const HEALTH: &str = "/healthz";
 /// `GET`: 200 while containers can be attached and reach other hosts, else 503 and why not.
 pub const READY: &str = "/ready";
-/// `GET`: [`Survey`], within a few seconds.
+/// `GET` with [`SurveyOptions`]: [`Survey`], within a few seconds unless problems are watched.
 pub const SURVEY: &str = "/survey";
 /// `GET`: [`Containers`], with labels for this host's own containers.
 pub const CONTAINERS: &str = "/containers";
@@ -81,10 +84,12 @@ pub const ROSTER_INVITATIONS: &str = "/roster/invitations";
 pub const SCOPE: &str = "/scopes/{host}";
 /// `POST` with a [`Change`](crate::roster::Change): a sentence for each thing that it would end.
 pub const CONSEQUENCES: &str = "/consequences";
-/// `POST` with [`RevokeHosts`]: [`Kept`].
+/// `POST` with [`RevokeHosts`]: [`RevokedHosts`].
 pub const REVOCATIONS: &str = "/revocations";
 /// `DELETE`, by name or nickname: 204.
 pub const REVOCATION: &str = "/revocations/{host}";
+/// `POST` with [`AwaitTakeover`]: [`Takeover`], within 15 seconds of the revocation.
+pub const TAKEOVER: &str = "/takeover";
 /// `GET`: a list of documents.
 /// `PUT` with [`ApplyManifests`]: [`AppliedManifests`].
 pub const MANIFESTS: &str = "/manifests";

@@ -12,6 +12,16 @@ use crate::codes::{Codes, Diagnosis, reason};
 use crate::monitoring::Problem;
 use crate::report::{Connection, Pending, Reach, TargetStatus};
 
+/// The request `GET /survey`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SurveyOptions {
+    /// If true, the router watches the problems, and reports only those that last.
+    pub lasting: bool,
+    /// The name or nickname of the only host whose problems are wanted.
+    pub host: Option<String>,
+}
+
 /// The response to `GET /survey`: the status of every host that answered, and the hosts that did not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -110,6 +110,39 @@ pub struct RevokeHosts {
     pub hosts: Vec<String>,
 }
 
+/// The response to `POST /revocations`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokedHosts {
+    /// What the admins among the hosts have signed.
+    #[serde(flatten)]
+    pub kept: Kept,
+    /// The hosts that were not revoked before.
+    #[serde(default)]
+    pub revoked: Vec<Host>,
+    /// All hosts that the request names. The router goes on to take their addresses over.
+    #[serde(default)]
+    pub gone: Vec<PeerName>,
+}
+
+/// The request `POST /takeover`: waits until the router has completed the revocation of hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AwaitTakeover {
+    /// The hosts that this router has just revoked.
+    pub hosts: Vec<PeerName>,
+}
+
+/// The response to `POST /takeover`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Takeover {
+    /// The number of addresses that were taken over.
+    pub addresses: u64,
+    /// The number of hosts that accept the revocation's password, if it has one.
+    pub switched: usize,
+    /// The hosts whose addresses were not taken over.
+    pub remaining: Vec<PeerName>,
+}
+
 /// The admissions and objects that stay valid although the admins that signed them were revoked or demoted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {

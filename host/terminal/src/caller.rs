@@ -115,7 +115,6 @@ impl Caller {
         let Ok(plan) = self.client.apply_manifests(&request).await else {
             return Ok(());
         };
-        self.output.set_changed(plan.changed && !is_dry_run);
         for notes in [&plan.losses, &plan.openings, &plan.closings] {
             self.print_notes(notes);
         }

@@ -19,8 +19,8 @@ pub struct Output {
     /// The JSON results that wait for the key `changed`, while a command runs that may change something.
     held: Option<Vec<Value>>,
     has_printed: bool,
-    /// What the command has said about `changed`.
-    is_changed: Option<bool>,
+    /// True once the command has changed something by itself, and not through the router.
+    is_changed: bool,
 }
 
 /// A failure to write a command's result to standard output.
@@ -94,7 +94,7 @@ impl Output {
             error_label: Paint::of(&io::stderr()).bad("error:"),
             held: None,
             has_printed: false,
-            is_changed: None,
+            is_changed: false,
             stderr: Box::new(io::stderr()),
         }
     }
@@ -147,14 +147,14 @@ impl Output {
         self.held = Some(Vec::new());
     }
 
-    /// Records whether the command changes anything, as the code that makes the change knows it.
-    pub fn set_changed(&mut self, is_changed: bool) {
-        self.is_changed = Some(is_changed);
+    /// Records whether a step of the command has changed anything, as the code that makes the change knows it.
+    pub fn record_change(&mut self, is_changed: bool) {
+        self.is_changed |= is_changed;
     }
 
     /// Prints the results that were held, with the key `changed`. A list has that key in each item.
     pub fn release_result(&mut self, is_changed: bool, has_succeeded: bool) -> Result<(), OutputError> {
-        let is_changed = self.is_changed.take().unwrap_or(is_changed);
+        let is_changed = self.is_changed || is_changed;
         let held = self.held.take().unwrap_or_default();
         if held.is_empty() && has_succeeded && !self.has_printed {
             return self.changed(is_changed);
@@ -320,7 +320,7 @@ pub mod testing {
                 error_label: "error:".to_owned(),
                 held: None,
                 has_printed: false,
-                is_changed: None,
+                is_changed: false,
             };
             (output, stdout, stderr)
         }

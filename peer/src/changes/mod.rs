@@ -150,7 +150,7 @@ impl Peer {
         notify(admins.collect(), DECIDED, &decided, &mut self.mesh, now);
 
         if !edits.iter().all(Edit::is_empty) {
-            return Ok(self.stage(edits, now).with(()));
+            return Ok(self.stage(edits, now));
         }
         let enforce = if batch.policies.is_empty() { Enforce::No } else { Enforce::SharedPolicies };
         Ok(self.reply(Save::No, enforce).with(()))

@@ -9,6 +9,7 @@
 //! thus on the disk before a name or a MAC announces it to other hosts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
@@ -37,6 +38,8 @@ struct PendingAttach {
     ticket: Ticket,
     container: ContainerId,
     request: Attach,
+    /// The addresses that the container had before.
+    held: Vec<IpAddr>,
     /// The remaining steps, the current one first.
     steps: VecDeque<Step>,
     /// The time by which the container must have its addresses.
@@ -101,7 +104,7 @@ impl EndpointCommands<'_> {
 
         let ticket = self.outbox.ticket();
         let steps = self.plan(&container, &request);
-        let addresses = self.held_addresses(&container);
+        let held = self.held_addresses(&container);
         let now = self.now;
         let record = self.edit(&container);
         if !request.is_made {
@@ -109,7 +112,7 @@ impl EndpointCommands<'_> {
             let earlier = record.reservation.take().map(|reservation| reservation.superseded(now));
             record.reservation = Some(Reservation {
                 ticket,
-                addresses,
+                addresses: held.clone(),
                 names: record.names.clone(),
                 suspended_names: record.suspended_names.clone(),
                 labels: None,
@@ -122,7 +125,16 @@ impl EndpointCommands<'_> {
 
         let deadline = request.timeout_ms.and_then(|ms| self.now.checked_add(Duration::from_millis(ms)));
         let registered = AttachResult::default();
-        self.advance(PendingAttach { ticket, container, request, steps, deadline, is_abandoned: false, registered });
+        self.advance(PendingAttach {
+            ticket,
+            container,
+            request,
+            held,
+            steps,
+            deadline,
+            is_abandoned: false,
+            registered,
+        });
         Ok(ticket.with(()))
     }
 
@@ -211,6 +223,7 @@ impl EndpointCommands<'_> {
                     && !attach.registered.addresses.contains(&cidr)
                 {
                     attach.registered.addresses.push(cidr);
+                    attach.registered.is_changed |= !attach.held.contains(&cidr.addr());
                 }
                 self.advance(attach);
             }
@@ -250,9 +263,9 @@ impl EndpointCommands<'_> {
             self.record_attachment(&container, attachment);
         }
 
-        let has_new_labels =
-            attach.request.interface.is_some() && labels_before != self.endpoints.labels(container.as_str());
-        let is_new = is_plugged || has_new_labels;
+        let has_new_labels = labels_before != self.endpoints.labels(container.as_str());
+        attach.registered.is_changed |= has_new_labels;
+        let is_new = is_plugged || has_new_labels && attach.request.interface.is_some();
         let save = if is_new || !attach.request.is_made { Save::Reservation } else { Save::No };
         let enforce = if is_new { self.enforcement(&container) } else { Enforce::No };
         Ok(self.outbox.reply(self.kernel, save, enforce).with(()))
@@ -278,6 +291,7 @@ impl EndpointCommands<'_> {
             return Ok(false);
         }
 
+        let is_first = self.endpoints.interfaces_of(container.as_str()).all(|known| known.network != request.network);
         if matches!(request.names, Names::Chosen(_)) {
             self.edit(container).suspended_names.clear();
         }
@@ -287,6 +301,7 @@ impl EndpointCommands<'_> {
             .interfaces_of(container.as_str())
             .find(|known| known.mac == wanted.mac)
             .map(|known| known.port.clone());
+        attach.registered.is_changed |= is_first;
         if let Some(reservation) = self.reservation(attach) {
             reservation.port = port;
         }
@@ -312,7 +327,10 @@ impl EndpointCommands<'_> {
             Names::OfEngine(names) => names.clone(),
         };
         for name in names {
-            match registered.addresses.iter().try_for_each(|cidr| self.register_name(container, &name, cidr.addr())) {
+            let added = registered.addresses.iter().try_for_each(|cidr| {
+                self.register_name(container, &name, cidr.addr()).map(|is_new| registered.is_changed |= is_new)
+            });
+            match added {
                 Ok(()) => registered.names.push(name),
                 Err(failure) if matches!(request.names, Names::Chosen(_)) => return Err(name_failure(&name, failure)),
                 Err(failure) => registered.notes.push(format!("a name was not registered: {}", failure.error)),

@@ -309,7 +309,8 @@ impl EndpointCommands<'_> {
     pub fn set_labels(&mut self, container: &ContainerId, labels: SetLabels) -> Outcome<FormerLabels> {
         let former = self.relabel(container, labels, None);
         let enforce = self.enforcement(container);
-        Ok(self.outbox.reply(self.kernel, Save::Required, enforce).with(former))
+        let is_changed = self.edit(container).labels.operator != former.operator;
+        Ok(self.outbox.reply(self.kernel, Save::Required, enforce).with(former).changed_if(is_changed))
     }
 
     /// Sets a container's labels without waiting for the disk or the kernel. Returns the operator's former labels.
@@ -371,11 +372,12 @@ impl EndpointCommands<'_> {
             );
         }
 
+        let mut is_changed = false;
         for (container, _) in &found {
-            self.edit(container).labels.set_health(request.health.as_ref());
+            is_changed |= self.edit(container).labels.set_health(request.health.as_ref());
         }
         let addresses = found.into_iter().flat_map(|(_, addresses)| addresses).collect();
-        Ok(self.outbox.reply(self.kernel, Save::Attempted, Enforce::No).with(addresses))
+        Ok(self.outbox.reply(self.kernel, Save::Attempted, Enforce::No).with(addresses).changed_if(is_changed))
     }
 
     /// Remembers how a container was attached, for its next start. The container runs already, so nobody waits for the
@@ -389,11 +391,12 @@ impl EndpointCommands<'_> {
 impl EndpointCommands<'_> {
     /// Gives a container a name.
     pub fn add_name(&mut self, new: &api::AddName) -> Outcome<()> {
-        self.register_name(&new.container, &new.name, new.addr)?;
-        Ok(self.outbox.reply(self.kernel, Save::Required, Enforce::No).with(()))
+        let is_new = self.register_name(&new.container, &new.name, new.addr)?;
+        Ok(self.outbox.reply(self.kernel, Save::Required, Enforce::No).with(()).changed_if(is_new))
     }
 
-    pub(super) fn register_name(&mut self, container: &ContainerId, text: &str, addr: IpAddr) -> Result<(), Failure> {
+    /// Enters a name in a container's record, and publishes it. Returns whether it is new.
+    pub(super) fn register_name(&mut self, container: &ContainerId, text: &str, addr: IpAddr) -> Result<bool, Failure> {
         // A refusal is logged, since the runtime's hook lets the container start anyway and nobody sees the hook's output.
         let name = self
             .config
@@ -404,10 +407,11 @@ impl EndpointCommands<'_> {
             self.mesh.add_name(name, container.as_str(), addr, self.now).map_err(Failure::unavailable)?;
         }
         let record = self.edit(container);
-        if !record.names.contains(&new) {
+        let is_new = !record.names.contains(&new);
+        if is_new {
             record.names.push(new);
         }
-        Ok(())
+        Ok(is_new)
     }
 
     /// Withholds the names of these containers, and gives all others theirs back.
@@ -445,7 +449,7 @@ impl EndpointCommands<'_> {
         if !which.suspended {
             removed += self.remove_matching(&filter);
         }
-        Ok(self.reply_after_release().with(api::RemovedNames { removed: removed as u64 }))
+        Ok(self.reply_after_release().with(api::RemovedNames { removed: removed as u64 }).changed_if(removed > 0))
     }
 
     /// Removes all names of a container, as when it has lost an address to another host.

@@ -46,11 +46,13 @@ impl ContainerLabels {
     }
 
     /// Sets or removes the operator's override of the container's health.
-    pub(super) fn set_health(&mut self, health: Option<&String>) {
-        match health {
+    /// Returns whether that changes the label.
+    pub(super) fn set_health(&mut self, health: Option<&String>) -> bool {
+        let former = match health {
             Some(health) => self.operator.insert(HEALTH_LABEL.to_owned(), health.clone()),
             None => self.operator.remove(HEALTH_LABEL),
         };
+        former.as_ref() != health
     }
 
     /// Takes over the labels that the container has under another id, such as that of one of its processes.

@@ -126,8 +126,9 @@ impl Homes {
         }
     }
 
-    /// Makes this host the home of a service, in place of all hosts that its placement does not name.
-    pub(crate) fn take(&mut self, request: &api::Take, mesh: &Mesh, now: Now) -> Result<(), Failure> {
+    /// Makes this host the home of a service, in place of all hosts that its placement does not name. Returns whether
+    /// that changes the homes.
+    pub(crate) fn take(&mut self, request: &api::Take, mesh: &Mesh, now: Now) -> Result<bool, Failure> {
         let us = mesh.name();
         let id = self.find(request, mesh)?;
         let claims = self.table.entry(id.clone()).or_default();
@@ -139,10 +140,11 @@ impl Homes {
         let take = Some(Take { time, kept });
         let before = claims.of(us).cloned().unwrap_or_default();
         claims.merge(us, &Claim { since: time, changed: time, state: State::Standing, beside, take, ..before });
+        let has_moved = claims.homes() != homes;
         if !homes.contains(&us) {
             self.settle(id, mesh, now);
         }
-        Ok(())
+        Ok(has_moved)
     }
 
     /// Finds the service that a take is about: that of the local copy, or else one that this host may claim.

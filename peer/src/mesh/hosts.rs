@@ -30,7 +30,7 @@ impl Mesh {
     }
 
     /// Returns whether a host is this one, or control messages reach it.
-    pub(crate) fn is_present(&self, host: PeerName) -> bool {
+    pub fn is_present(&self, host: PeerName) -> bool {
         host == self.name() || self.router.routes().control.contains_key(&host)
     }
 

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the list does not depend on the order of the answers, and a problem keeps its id when its words change.
 
+mod check;
 mod comparisons;
 mod links;
 mod warnings;
@@ -18,6 +19,7 @@ use weft_wire::PeerName;
 
 use crate::checksum::Checksum;
 
+pub use self::check::{Check, keep_problems_of};
 pub(crate) use self::warnings::notes;
 
 /// Returns all problems that a survey shows, the most serious first and without their times.

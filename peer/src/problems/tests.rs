@@ -69,6 +69,20 @@ fn a_host_that_is_too_old_is_one_problem_with_the_upgrade_step() {
 }
 
 #[test]
+fn a_host_is_chosen_by_its_nickname_or_its_id() {
+    let mut survey = Survey::default();
+    survey.silent =
+        [8, 9].map(|n| Silent { name: peer(n), nickname: format!("host{n}"), why: Silence::Unreachable }).into();
+    survey.problems = find_problems(&survey);
+    for called in ["host9", "HOST9", &peer(9).to_string()] {
+        let mut survey = survey.clone();
+        keep_problems_of(&mut survey, called, called.parse().ok()).unwrap();
+        assert_eq!(survey.problems.len(), 1, "{called}");
+    }
+    assert!(keep_problems_of(&mut survey, "host7", None).is_err());
+}
+
+#[test]
 fn of_two_clocks_neither_is_blamed_alone() {
     let mut survey = three();
     survey.hosts.pop();

@@ -74,14 +74,17 @@ impl Trust {
         objects: &Objects,
         mesh: &Mesh,
         now: Now,
-    ) -> Result<(api::Kept, Vec<Edit>), Failure> {
+    ) -> Result<(api::RevokedHosts, Vec<Edit>), Failure> {
         self.admin(self.state(objects)?).ok_or_else(no_admin)?;
         let hosts = texts.iter().map(|text| self.find_to_revoke(text, mesh)).collect::<Result<BTreeSet<_>, _>>()?;
         if hosts.contains(&mesh.name()) {
             return Err(Failure::bad("a host cannot revoke itself")
                 .hint("run it on a host that is to stay, or `weft reset` to leave"));
         }
-        self.revoke(&hosts, false, objects, mesh, now)
+        let (kept, edits) = self.revoke(&hosts, false, objects, mesh, now)?;
+        let admitted = hosts.iter().filter(|host| !self.is_revoked(**host));
+        let revoked = admitted.map(|host| self.describe_host(*host, mesh)).collect();
+        Ok((api::RevokedHosts { kept, revoked, gone: Vec::from_iter(hosts) }, edits))
     }
 
     /// Returns the edits that revoke hosts. `has_left` is true if they asked for it by leaving. Everything that this

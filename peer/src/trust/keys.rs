@@ -78,13 +78,14 @@ impl Trust {
     }
 
     /// Forgets an unlocked network key. If asked to, returns the edit that removes the saved one.
-    pub(crate) fn lock(&mut self, how: api::Lock, objects: &Objects) -> Result<Vec<Edit>, Failure> {
+    /// The flag is true if a key was unlocked.
+    pub(crate) fn lock(&mut self, how: api::Lock, objects: &Objects) -> Result<(bool, Vec<Edit>), Failure> {
         let mut state = self.state(objects)?.clone();
-        self.unlocked = None;
+        let was_unlocked = self.unlocked.take().is_some();
         if how.saved {
             state.network_key = None;
         }
-        Ok(vec![Edit::Trust(state.into())])
+        Ok((was_unlocked, vec![Edit::Trust(state.into())]))
     }
 
     /// Returns the edit that trusts a further network key: the one in the request, or else a new one with this random

@@ -324,7 +324,7 @@ impl Trust {
         self.member.as_ref().map(|member| &member.authority).ok_or_else(no_certificates)
     }
 
-    fn is_revoked(&self, host: PeerName) -> bool {
+    pub(crate) fn is_revoked(&self, host: PeerName) -> bool {
         self.authority().is_ok_and(|authority| authority.is_revoked(host))
     }
 

@@ -43,21 +43,26 @@ impl Router {
 
     /// Adds these targets, and dials at once any that are waiting to retry. With `replace`, all
     /// other targets are forgotten.
-    pub fn connect(&mut self, targets: &[Target], replace: bool, now: Instant) {
+    ///
+    /// Returns whether the list of targets has changed.
+    pub fn connect(&mut self, targets: &[Target], replace: bool, now: Instant) -> bool {
         let added = self.targets.add(targets, now);
         let dropped = replace && self.retain_targets(|target| targets.contains(target), now);
         if added || dropped {
             self.events.push_back(Event::TargetsChanged);
         }
         self.dial_due(now);
+        added || dropped
     }
 
-    /// Stops dialling these targets; existing connections stay.
-    pub fn forget(&mut self, targets: &[Target], now: Instant) {
-        if self.retain_targets(|target| !targets.contains(target), now) {
+    /// Stops dialling these targets; existing connections stay. Returns whether any of them was a target.
+    pub fn forget(&mut self, targets: &[Target], now: Instant) -> bool {
+        let dropped = self.retain_targets(|target| !targets.contains(target), now);
+        if dropped {
             self.events.push_back(Event::TargetsChanged);
         }
         self.finish(now);
+        dropped
     }
 
     /// Lets discovery dial a peer only while it is reachable through other peers.

@@ -221,3 +221,27 @@ fn the_status_page_serves_flows_only_to_loopback_clients_and_captures_only_on_de
     assert!(refused.contains("only to clients at a loopback"), "{refused}");
     eventually("the watch ends", DETECTION_TIMEOUT, || ensure(!is_watching(), ""));
 }
+
+#[test]
+#[ignore = "needs root"]
+fn each_source_replaces_its_own_problems_which_all_hosts_see() {
+    let lab = Lab::up("sources", 2, 0, &[]);
+    let put = |path: &str, list: &str| {
+        let url = format!("http://weft{path}");
+        lab.ok("host1", &["curl", "-sSf", "--unix-socket", "/run/weft/weft.sock", "-XPUT", &url, "-d", list]);
+    };
+    let later = r#"[{"code": "of_later", "subject": {"kind": "container", "name": "db"}, "problem": "db is odd"}]"#;
+    put("/problems/plugin", later);
+    put("/container-faults", r#"[{"container": "web", "setting": "own_name", "why": "no room"}]"#);
+    put("/gateway-bridge/faults", r#"[{"cause": "surplus_ipv6", "ports": ["80/tcp of web"], "replacement": ""}]"#);
+    let report = lab.report("host1");
+    let codes = Vec::from_iter(report.codes.warnings.iter().map(|diagnosis| diagnosis.label()));
+    assert_eq!(codes, ["container_setting", "gateway_bridge", "of_later"]);
+    eventually("the other host sees the problem", DETECTION_TIMEOUT, || {
+        expect_output(lab.exec("host2", &["weft", "check", "--host", "host1"]), 1, "host1: db is odd")
+    });
+
+    put("/problems/docker-containers", "[]");
+    put("/problems/docker-gateway-bridge", "[]");
+    assert_eq!(lab.report("host1").warnings, ["db is odd"]);
+}

@@ -297,8 +297,8 @@ mod tests {
             world.peers[0].up().object_revisions().map(|(.., revision)| revision.manifest.clone()).collect();
 
         world.net.cut.extend([(0, 1), (1, 0), (0, 2), (2, 0), (0, known), (known, 0)]);
-        let kept = world.command(0, Request::Other, |peer, now| peer.revoke_hosts(&["n1".to_owned()], now));
-        assert_eq!(kept.unwrap().hosts.len(), 1);
+        let revoked = world.command(0, Request::Other, |peer, now| peer.revoke_hosts(&["n1".to_owned()], now));
+        assert_eq!(revoked.unwrap().kept.hosts.len(), 1);
         world.run_secs(1);
         let secret = try_new_host(&mut world, 1, &token).unwrap();
         let made = world.model.changes.len();

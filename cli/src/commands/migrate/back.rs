@@ -39,7 +39,7 @@ const WEAVE_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Removes the router that runs beside Weave Net.
 pub(super) async fn undo_start(caller: &mut Caller) -> anyhow::Result<()> {
     caller.output.note("removing weft");
-    reset(&caller.client, &reset_args(SECOND_BRIDGE)?).await?;
+    reset(&caller.client, &mut caller.output, &reset_args(SECOND_BRIDGE)?).await?;
     // A `finish` that ended before it had stopped anything may have written the settings.
     settings::remove()
 }
@@ -67,7 +67,7 @@ pub(super) async fn run(
     settings::remove()?;
 
     output.note("restoring Weave Net's programs and its start at boot");
-    let restored = record.programs.iter().map(|path| programs::restore(path));
+    let restored = record.programs.iter().map(|path| programs::restore(path).map(drop));
     let errors = restored.chain([record.boot.undo()]).filter_map(Result::err);
     let mut faults: Vec<String> = errors.map(|error| with_causes(&error)).collect();
 
@@ -141,7 +141,7 @@ async fn remove_weft(client: &Client, output: &mut Output, docker: &Docker, link
     }
 
     output.note("removing weft");
-    reset(client, &args).await?;
+    reset(client, output, &args).await?;
     if has_old_bridge {
         links.rename(OLD_BRIDGE, BRIDGE).await?;
     }

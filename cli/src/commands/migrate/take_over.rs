@@ -67,7 +67,7 @@ pub(super) async fn prepare(
     first_host: Option<String>,
 ) -> anyhow::Result<(WeaveNetRecord, WeaveSnapshot)> {
     settings.write()?;
-    if let Err(error) = set_up_docker(&caller.client).await {
+    if let Err(error) = set_up_docker(caller).await {
         caller.output.note(&format!(
             "new containers get their interface a moment after they start, until `weft setup docker` succeeds: {}",
             with_causes(&error)
@@ -143,7 +143,7 @@ pub(super) async fn run(
     }
 
     output.note("replacing Weave Net's programs and its start at boot");
-    let replaced = record.programs.iter().map(|path| programs::replace(path));
+    let replaced = record.programs.iter().map(|path| programs::replace(path).map(drop));
     let errors = replaced.chain([record.boot.apply()]).filter_map(Result::err);
     faults.extend(errors.map(|error| with_causes(&error)));
 

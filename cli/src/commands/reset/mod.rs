@@ -40,7 +40,7 @@ use weft_settings::parse::Ifname;
 use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside, token_beside};
 use weft_terminal::caller::{Caller, CommandResult, is_interactive};
 use weft_terminal::flags::socket;
-use weft_terminal::output::joined;
+use weft_terminal::output::{Output, joined};
 
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
@@ -95,7 +95,7 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> CommandResult 
         caller.confirm()?;
     }
     confirm_departure(caller, args).await?;
-    let notes = reset(&caller.client, args).await?;
+    let notes = reset(&caller.client, &mut caller.output, args).await?;
     caller.print_notes(&notes);
     Ok(())
 }
@@ -134,7 +134,7 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> CommandResult {
 }
 
 /// Resets the host; returns notes for the user.
-pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn reset(client: &Client, output: &mut Output, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     let membership = Membership::find(client, &args.state_dir).await;
     let mut notes = hand_over_and_stop(client, args).await?;
     if !args.identity || membership.is_some() {
@@ -166,11 +166,13 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
         notes.push(format!("{dir} stays as it is: the {STATE_FILE} in it is another program's"));
     } else {
         if args.identity {
-            notes.extend(set_aside(&args.state_dir)?);
+            let kept = set_aside(&args.state_dir)?;
+            output.record_change(kept.is_some());
+            notes.extend(kept);
         } else {
             notes.extend(certificate::keep_keys(&args.state_dir, membership.as_ref())?);
         }
-        remove_state(&args.state_dir)?;
+        output.record_change(remove_state(&args.state_dir)?);
     }
     // The runtime's copy lists containers that are off the network now, and nothing reads it without them.
     let _ = fs::remove_file(runtime_copy_beside(client.socket()));
@@ -347,13 +349,14 @@ fn set_aside(state_dir: &Path) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// Deletes our files, and the directory if nothing else is in it.
-fn remove_state(state_dir: &Path) -> anyhow::Result<()> {
+/// Deletes our files, and the directory if nothing else is in it. Returns whether there were any files.
+fn remove_state(state_dir: &Path) -> anyhow::Result<bool> {
     let not_listed = || format!("cannot list {}", state_dir.display());
     let entries = match fs::read_dir(state_dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         entries => entries.with_context(not_listed)?,
     };
+    let mut had_files = false;
     for entry in entries {
         let entry = entry.with_context(not_listed)?;
         let name = entry.file_name();
@@ -361,14 +364,16 @@ fn remove_state(state_dir: &Path) -> anyhow::Result<()> {
         let ours = STATE_FILES.contains(&&*name);
         if ours || STATE_FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             delete(&entry.path())?;
+            had_files = true;
         }
     }
     // Files that are not ours, or a mount point: the directory stays.
     let in_use = [ErrorKind::DirectoryNotEmpty, ErrorKind::ResourceBusy];
     match fs::remove_dir(state_dir) {
-        Err(error) if in_use.contains(&error.kind()) => Ok(()),
-        removed => removed.with_context(|| format!("cannot delete {}", state_dir.display())),
+        Err(error) if in_use.contains(&error.kind()) => {}
+        removed => removed.with_context(|| format!("cannot delete {}", state_dir.display()))?,
     }
+    Ok(had_files)
 }
 
 fn delete(file: &Path) -> anyhow::Result<()> {
@@ -432,9 +437,9 @@ mod tests {
                 "weft.log.1",
             ],
         );
-        remove_state(&ours).unwrap();
+        assert!(remove_state(&ours).unwrap());
         assert!(!ours.exists());
-        remove_state(&ours).unwrap();
+        assert!(!remove_state(&ours).unwrap());
 
         let mixed = dir.path().join("mixed");
         fs::create_dir(&mixed).unwrap();

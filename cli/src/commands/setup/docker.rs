@@ -14,6 +14,7 @@ use weft_docker::proxy::Daemon;
 use weft_docker::proxy::info::{has_runtime_as_default, knows_runtime};
 use weft_docker::setup::dockerd::{self, Dockerd};
 use weft_docker::setup::{self, DaemonSettings, Resolver, Setup, Undo, stand_in};
+use weft_terminal::caller::Caller;
 
 use crate::commands::env::{DOCKER_SOCKET, POLL_INTERVAL};
 
@@ -51,7 +52,7 @@ pub struct SetupDockerPluginArgs {
 }
 
 /// Runs `weft setup docker`; returns notes for the user.
-pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn setup(args: &SetupDockerArgs, caller: &mut Caller) -> anyhow::Result<Vec<String>> {
     let config = &args.config;
     let dockerd = Dockerd::find(Path::new(PID_FILE), config);
     if dockerd.is_none() && dockerd::is_elsewhere(Path::new(DOCKER_SOCKET), config) {
@@ -62,15 +63,15 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
     }
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     if args.uninstall {
-        return uninstall(config, router, dockerd, &program).await;
+        return uninstall(config, caller, dockerd, &program).await;
     }
     if args.undo {
-        let mut undone = undo(config, router, dockerd).await?;
+        let mut undone = undo(config, caller, dockerd).await?;
         undone.notes.extend(still_used(&undone.users));
         return Ok(undone.notes);
     }
 
-    let resolver = if args.dns { Some(resolver(router).await?) } else { None };
+    let resolver = if args.dns { Some(resolver(&caller.client).await?) } else { None };
     let wanted =
         DaemonSettings { runtime: &setup::link(&program)?, default: args.default_runtime, resolver: resolver.as_ref() };
     let flags = dockerd.map(Dockerd::flags).unwrap_or_default();
@@ -82,6 +83,7 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
             return Err(error);
         }
     };
+    caller.output.record_change(!matches!(installed.done, Setup::Unchanged));
     let mut notes = vec![describe_change(config, &installed.done), reloaded.to_owned()];
     if args.dns {
         notes.push(READ_AT_START.to_owned());
@@ -99,9 +101,9 @@ struct Undone {
 }
 
 /// Undoes the setup, except for what containers need in order to start.
-async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyhow::Result<Undone> {
+async fn undo(config: &Path, caller: &mut Caller, dockerd: Option<Dockerd>) -> anyhow::Result<Undone> {
     // Without a router, assume the default resolver.
-    let resolver = resolver(router).await.unwrap_or_else(|_| Resolver {
+    let resolver = resolver(&caller.client).await.unwrap_or_else(|_| Resolver {
         address: DEFAULT_RESOLVER,
         domain: DEFAULT_DOMAIN.to_owned(),
         others: setup::servers_of_host(),
@@ -124,7 +126,9 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     };
 
     let other_servers = undo.other_servers();
-    let mut notes = vec![describe_change(config, &undo.finish()?)];
+    let done = undo.finish()?;
+    caller.output.record_change(!matches!(done, Setup::Unchanged));
+    let mut notes = vec![describe_change(config, &done)];
     notes.extend(reloaded.map(str::to_owned));
     if let Some(others) = other_servers {
         if dockerd.is_some() {
@@ -144,12 +148,12 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
 /// Undoes the setup for a program that is about to be deleted: containers that use the runtime fall back to runc.
 async fn uninstall(
     config: &Path,
-    router: &Client,
+    caller: &mut Caller,
     dockerd: Option<Dockerd>,
     program: &Path,
 ) -> anyhow::Result<Vec<String>> {
     let place = stand_in::runtime_path(config, program);
-    let undone = undo(config, router, dockerd).await;
+    let undone = undo(config, caller, dockerd).await;
     if undone.as_ref().is_ok_and(|undone| undone.users.is_empty() && undone.is_applied) {
         stand_in::unlink(&place, program)?;
         return undone.map(|undone| undone.notes);

@@ -66,7 +66,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Comm
         return Ok(());
     }
     if args.undo {
-        setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+        caller.output.record_change(setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?);
         caller.print_notes(&setup::notes(&args.conf_dir));
         return Ok(());
     }
@@ -78,12 +78,13 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Comm
     }
     if args.stay && is_removed(&args.kubernetes_account, &caller.client).await {
         setup::leave_node(&args.conf_dir).context(NOT_SET_UP)?;
+        caller.output.record_change(true);
         caller.output.note("weft was removed from the cluster: this node waits for another network");
         if args.reset {
             setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
             // All nodes leave at once, so none is left to take this one's addresses.
             let forced = ResetArgs::augment_args(Command::new("reset")).try_get_matches_from(["reset", "--force"])?;
-            let notes = reset(&caller.client, &ResetArgs::from_arg_matches(&forced)?).await?;
+            let notes = reset(&caller.client, &mut caller.output, &ResetArgs::from_arg_matches(&forced)?).await?;
             caller.print_notes(&notes);
         }
     }
@@ -119,7 +120,9 @@ async fn maintain_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Comma
 
 async fn set_up_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> CommandResult {
     expose_gateway(caller).await?;
-    let [program, network] = setup::install_on_node(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+    let setup::Installed { program, network, is_changed } =
+        setup::install_on_node(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
+    caller.output.record_change(is_changed);
     caller.output.note(&format!(
         "{} and {} are in place: pods of this node are on weft's network",
         program.display(),

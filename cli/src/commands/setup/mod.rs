@@ -133,7 +133,7 @@ pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> CommandResult {
 pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> CommandResult {
     match what {
         SetupCommand::Docker(args) => {
-            let notes = docker::setup(&args, &caller.client).await?;
+            let notes = docker::setup(&args, caller).await?;
             caller.print_notes(&notes);
             Ok(())
         }
@@ -160,9 +160,10 @@ fn setup_nomad(caller: &mut Caller, args: &SetupNomadArgs) -> CommandResult {
 /// Installs the CNI plugin with a network and says what to do `next`, or undoes that.
 fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next: &str) -> CommandResult {
     if undo {
-        setup::remove(bin, conf).context(NOT_SET_UP)?;
+        caller.output.record_change(setup::remove(bin, conf).context(NOT_SET_UP)?);
     } else {
-        let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
+        let setup::Installed { program, network, is_changed } = setup::install(bin, conf).context(NOT_SET_UP)?;
+        caller.output.record_change(is_changed);
         caller.output.note(&format!("{} and {} are in place: {next}", program.display(), network.display()));
     }
     caller.print_notes(&setup::notes(conf));
@@ -172,14 +173,14 @@ fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next:
 fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> CommandResult {
     let quadlets = Path::new(podman::QUADLET_DIR);
     let ordered = if args.undo {
-        setup::unlink(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
+        caller.output.record_change(setup::unlink(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?);
         podman::release_quadlets(quadlets)
     } else {
         let is_root = nix::unistd::geteuid().is_root();
         let linked = setup::link(&args.driver_dir, podman::DRIVER);
-        let driver = linked.context(if is_root { NOT_SET_UP } else { rootless::NEEDS_ROOT })?;
-        let driver = driver.display();
-        caller.output.note(&format!("{driver} is in place: podman network create -d weft NAME"));
+        caller.output.record_change(linked.context(if is_root { NOT_SET_UP } else { rootless::NEEDS_ROOT })?);
+        let driver = args.driver_dir.join(podman::DRIVER);
+        caller.output.note(&format!("{} is in place: podman network create -d weft NAME", driver.display()));
         podman::order_quadlets(quadlets)
     };
     if let Err(error) = ordered {
@@ -203,7 +204,7 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
 /// Runs `setup-cni`, which also installs Weave Net's CNI plugins if the program was called as `weave`.
 pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> CommandResult {
     if is_called_as_weave() {
-        weave::install_plugins(&args.bin_dir, args.undo).await?;
+        weave::install_plugins(caller, &args.bin_dir, args.undo).await?;
     }
     setup_cni(caller, args)
 }

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use clap::{Args, Command, FromArgMatches};
-use weft_api::Client;
 use weft_attach::docker_client::Docker;
 use weft_terminal::caller::{Caller, CommandResult};
 use weft_weave::{NAME, programs};
@@ -32,16 +31,16 @@ pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> CommandRe
     let plugins = programs::plugins(&folder).filter(|plugin| plugin.symlink_metadata().is_ok());
     let all: Vec<PathBuf> = plugins.chain([link.clone()]).collect();
     if args.undo {
-        return all.iter().try_for_each(|path| programs::restore(path));
+        return change_each(caller, &all, programs::restore);
     }
 
     if all.iter().any(|path| path.exists() && !programs::is_ours(path)) {
         refuse_beside_weave_net().await?;
     }
-    all.iter().try_for_each(|path| programs::replace(path))?;
+    change_each(caller, &all, programs::replace)?;
     caller.output.note(&format!("{} is weft: `weave launch` starts it", link.display()));
     if Path::new(DOCKER_SOCKET).exists() {
-        let notes = set_up_docker(&caller.client).await?;
+        let notes = set_up_docker(caller).await?;
         caller.print_notes(&notes);
     } else {
         caller.output.note(
@@ -58,15 +57,22 @@ pub(crate) fn is_set_up(args: &SetupWeaveArgs) -> bool {
 }
 
 /// Installs Weave Net's CNI plugins, as `weave setup` does.
-pub(crate) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result<()> {
-    let mut plugins = programs::plugins(folder);
+pub(crate) async fn install_plugins(caller: &mut Caller, folder: &Path, undo: bool) -> CommandResult {
+    let plugins = Vec::from_iter(programs::plugins(folder));
     if undo {
-        return plugins.try_for_each(|path| programs::restore(&path));
+        return change_each(caller, &plugins, programs::restore);
     }
-    if programs::plugins(folder).any(|path| path.exists() && !programs::is_ours(&path)) {
+    if plugins.iter().any(|path| path.exists() && !programs::is_ours(path)) {
         refuse_beside_weave_net().await?;
     }
-    plugins.try_for_each(|path| programs::replace(&path))
+    change_each(caller, &plugins, programs::replace)
+}
+
+fn change_each(caller: &mut Caller, paths: &[PathBuf], change: fn(&Path) -> anyhow::Result<bool>) -> CommandResult {
+    for path in paths {
+        caller.output.record_change(change(path)?);
+    }
+    Ok(())
 }
 
 /// Fails if Weave Net is running, since it still needs its programs.
@@ -83,8 +89,8 @@ async fn refuse_beside_weave_net() -> anyhow::Result<()> {
 }
 
 /// Runs `weft setup docker`; returns notes for the user.
-pub(crate) async fn set_up_docker(router: &Client) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn set_up_docker(caller: &mut Caller) -> anyhow::Result<Vec<String>> {
     let command = SetupDockerArgs::augment_args(Command::new("docker"));
     let defaults = SetupDockerArgs::from_arg_matches(&command.try_get_matches_from(["docker"])?)?;
-    docker::setup(&defaults, router).await
+    docker::setup(&defaults, caller).await
 }

@@ -110,7 +110,7 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args, packag
         }
         entry.map(record::Entry::update).transpose()?;
     }
-    let notes = reset::reset(&caller.client, args).await?;
+    let notes = reset::reset(&caller.client, &mut caller.output, args).await?;
     caller.print_notes(&notes);
     if let Some(dir) =
         Path::new(routes::DEFAULT_SOCKET).parent().filter(|dir| caller.client.socket().parent() == Some(dir))

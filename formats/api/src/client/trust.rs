@@ -1,11 +1,15 @@
 //! Calls about certificates, admins and invitations.
 
 use hyper::Method;
+use weft_wire::PeerName;
 
 use super::{Called, Client, NO_BODY};
 use crate::roster::{Change, Departed, ReplaceKey, ReplacedKey, Roster, SetScope};
 use crate::routes;
-use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
+use crate::trust::{
+    AwaitTakeover, Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, RevokedHosts,
+    Takeover, Trust,
+};
 
 impl Client {
     /// Returns the network's certificate state: admins, revoked hosts, invitations and this host's role.
@@ -69,8 +73,13 @@ impl Client {
     }
 
     /// Revokes hosts in a network with certificates, so that they can no longer connect.
-    pub async fn revoke_hosts(&self, request: &RevokeHosts) -> Called<Kept> {
+    pub async fn revoke_hosts(&self, request: &RevokeHosts) -> Called<RevokedHosts> {
         self.fetch(Method::POST, routes::REVOCATIONS, Some(request)).await
+    }
+
+    /// Waits until the router has taken over the addresses of hosts that it has just revoked.
+    pub async fn await_takeover(&self, hosts: Vec<PeerName>) -> Called<Takeover> {
+        self.fetch_from_peers(Method::POST, routes::TAKEOVER, &AwaitTakeover { hosts }).await
     }
 
     /// Returns the network key that this host has saved.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use weft_wire::PeerName;
 
 /// The passwords that peers can join with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,4 +80,7 @@ pub struct Revoked {
     pub id: String,
     /// The number of hosts that get the new password, including this one.
     pub hosts: usize,
+    /// The revoked hosts, whose addresses the router goes on to take over.
+    #[serde(default)]
+    pub gone: Vec<PeerName>,
 }

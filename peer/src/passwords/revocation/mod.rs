@@ -140,7 +140,7 @@ impl RevocationContext<'_> {
         let mut staying = self.mesh.reachable();
         staying.retain(|peer| !gone.contains(peer) && !left_out.contains(peer));
         staying.insert(us);
-        let revoked = api::Revoked { id, hosts: staying.len() };
+        let revoked = api::Revoked { id, hosts: staying.len(), gone: gone.iter().copied().collect() };
         let revocation = Revocation {
             key: hex(psk.bytes()),
             since: self.now.unix_seconds(),

@@ -3,10 +3,11 @@
 use serde_json::json;
 use weft_api::types::Forget;
 use weft_gossip::Kind;
-use weft_peer::{FailureKind, PasswordOrigin};
+use weft_peer::{FailureKind, Input, PasswordOrigin};
 use weft_router::Psk;
 
 use super::{Network, assert_says, document, policy, settings};
+use crate::commands::Request;
 
 #[test]
 fn a_host_that_was_away_learns_a_new_password_and_either_one_launches_a_host_after_the_removal() {
@@ -139,6 +140,40 @@ fn a_revoked_host_stays_out_after_a_restart_and_under_a_new_name() {
         network.world.stop(3);
         network.settle();
     }
+}
+
+#[test]
+fn a_revocation_takes_the_addresses_over_although_its_caller_is_gone_at_once() {
+    let mut network = Network::with_password(3);
+    for n in 0..3 {
+        network.attach(n, &format!("c{n}"), &[]);
+    }
+    let revoked = network.world.peers[2].name;
+    let now = network.world.now_at(0);
+    let pending = network.world.up(0).revoke(&["n2".to_owned()], &password(2), false, now).unwrap();
+    network.world.up(0).requests.insert(pending.ticket, (Request::Other, false));
+    network.world.dispatch(0, Input::Cancel(pending.ticket));
+    network.settle();
+
+    for n in [0, 1] {
+        let report = network.world.peers[n].up().status().report(network.world.now_at(n));
+        assert!(report.all_pools().flat_map(|pool| &pool.owners).all(|owner| owner.peer != revoked), "n{n}");
+        network.assert_healthy(n);
+    }
+}
+
+#[test]
+fn the_outcome_of_a_revocation_counts_the_addresses_and_the_hosts_with_the_new_password() {
+    let mut network = Network::with_password(3);
+    network.attach(2, "c2", &[]);
+    let mut hosts = network.run(0, |peer, now| peer.revoke(&["n2".to_owned()], &password(2), false, now)).gone;
+    assert!(!network.world.up(0).is_taking_over(&hosts));
+
+    let staying = network.world.peers[1].name;
+    hosts.push(staying);
+    let outcome = network.run(0, |peer, _| peer.report_takeover(&hosts));
+    assert!(outcome.addresses > 0);
+    assert_eq!((outcome.switched, outcome.remaining), (2, vec![staying]));
 }
 
 #[test]
