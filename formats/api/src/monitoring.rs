@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 use crate::codes::{Code, Diagnosis};
+pub use crate::codes::{Load, Subject, SubjectKind};
 
 /// One cause of trouble, as `weft check`, `weft status`, the status page and the metrics show it.
 ///
@@ -87,53 +88,6 @@ impl fmt::Display for Problem {
     }
 }
 
-/// What a problem is about. With the code, it tells the problem from all others.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Subject {
-    /// The kind of thing.
-    pub kind: SubjectKind,
-    /// The thing's name among those of its kind.
-    pub name: String,
-}
-
-/// A kind of [`Subject`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum SubjectKind {
-    /// The routers that report the problem. The name is empty, or that of a part.
-    Router,
-    /// A host.
-    Host,
-    /// The connection from a host to another host or to a target.
-    Link,
-    /// The difference between what hosts know, by its checksum.
-    Difference,
-    /// An IP address, a MAC address or a subnet.
-    Address,
-    /// A DNS name.
-    Name,
-    /// A container.
-    Container,
-    /// A network of Docker.
-    Network,
-    /// A Compose project, or `PROJECT/PART`.
-    Project,
-    /// A policy, service, gateway or name, as in `service web`.
-    Object,
-    /// A kind of a later release.
-    #[serde(other)]
-    Other,
-}
-
-impl SubjectKind {
-    /// Returns the subject of this kind with a name.
-    pub fn named(self, name: impl ToString) -> Subject {
-        Subject { kind: self, name: name.to_string() }
-    }
-}
-
 /// An item of the response to `GET /events/{after}`: something that a host has seen happen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -169,14 +123,4 @@ pub struct ContainerTraffic {
     pub received_bytes: u64,
     /// The packets that the container has received.
     pub received_packets: u64,
-}
-
-/// The traffic that a router has carried in the last seconds.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Load {
-    /// The rate of both directions together, in Mbit/s.
-    pub mbits: u64,
-    /// The share of broadcast and multicast among the frames, in percent.
-    pub flooded_percent: u64,
 }

@@ -3,12 +3,13 @@
 //! A [`Report`](crate::Report) and each [`Host`](crate::survey::Host) of a survey have [`Codes`] beside their texts.
 
 mod code;
+mod subject;
 
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 pub use self::code::Code;
-use crate::monitoring::{Load, Subject};
+pub use self::subject::{Subject, SubjectKind};
 
 /// The diagnoses of one host. Each list has the order and the length of the list that it describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +38,16 @@ impl Codes {
             (text.as_str(), diagnosis.unwrap_or_else(|| Code::Other.into()))
         })
     }
+}
+
+/// The traffic that a router has carried in the last seconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Load {
+    /// The rate of both directions together, in Mbit/s.
+    pub mbits: u64,
+    /// The share of broadcast and multicast among the frames, in percent.
+    pub flooded_percent: u64,
 }
 
 /// The machine-readable form of a warning, or of the reason for a connection's state.
