@@ -7,12 +7,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use hickory_proto::op::{Metadata, ResponseCode};
+use hickory_proto::rr::rdata::{HINFO, PTR, SOA};
+use hickory_proto::rr::{self, DNSClass, RData, RecordType};
 use rand_core::Rng;
 
 use crate::client::Endpoint;
-use crate::labels::{LOCALHOST, Labels, LabelsBuf};
-use crate::query::{Header, PLAIN_UDP, Query, QueryError, Transport, class, flag, kind};
-use crate::reply::{Code, Data, Reply};
+use crate::query::{Query, QueryError, Transport};
+use crate::reply::Reply;
 use crate::{Client, Domain, Name, NameTable, declared};
 
 /// The data from which the resolver answers a query.
@@ -79,13 +81,13 @@ pub(crate) fn answer_by(
     transport: Transport,
     view: &View<'_>,
     rng: &mut impl Rng,
-    look_up: impl FnOnce(&Query<'_>) -> Option<Lookup>,
+    look_up: impl FnOnce(&Query) -> Option<Lookup>,
 ) -> QueryAction {
     let query = match Query::parse(query) {
         Ok(query) => query,
         Err(QueryError::NotAQuery) => return QueryAction::Ignore,
-        Err(QueryError::Operation(header)) => return rejection(header, Code::NotImp),
-        Err(QueryError::Malformed(header)) => return rejection(header, Code::FormErr),
+        Err(QueryError::Operation(header)) => return rejection(header, ResponseCode::NotImp),
+        Err(QueryError::Malformed(header)) => return rejection(header, ResponseCode::FormErr),
     };
     if must_wait(&query, view) {
         return QueryAction::Wait;
@@ -93,42 +95,45 @@ pub(crate) fn answer_by(
     let Some(lookup) = look_up(&query) else {
         return QueryAction::Forward;
     };
-    reply(&query, lookup, view, query.limit(transport), rng)
+    reply(&query, lookup, view, transport, rng)
 }
 
 /// Adapts a reply that came over TCP for a client that asked over UDP. A reply that is too long is replaced by an
 /// empty, truncated one, so that the client asks again over TCP.
 pub fn truncate_for_udp(reply: Vec<u8>, query: &[u8]) -> Vec<u8> {
-    match Query::parse(query) {
-        Ok(query) if reply.len() > usize::from(query.udp_limit()) => {
-            let mut empty = Reply::new(&query, Code::NoError, PLAIN_UDP);
-            empty.set(flag::TRUNCATED);
-            empty.finish()
-        }
-        Ok(_) | Err(_) => reply,
+    let Ok(query) = Query::parse(query) else {
+        return reply;
+    };
+    if reply.len() <= usize::from(query.limit(Transport::Udp)) {
+        return reply;
     }
+    let mut empty = Reply::new(&query, ResponseCode::NoError, Transport::Udp);
+    empty.message.metadata.truncation = true;
+    empty.finish().unwrap_or(reply)
 }
 
 /// Builds the SERVFAIL reply to a query that no upstream server answered; returns `None` if it is not a query.
 pub fn servfail_reply(query: &[u8]) -> Option<Vec<u8>> {
     match Query::parse(query) {
-        Ok(query) => Some(Reply::new(&query, Code::ServFail, PLAIN_UDP).finish()),
+        Ok(query) => Reply::new(&query, ResponseCode::ServFail, Transport::Udp).finish(),
         Err(QueryError::NotAQuery) => None,
-        Err(QueryError::Operation(header) | QueryError::Malformed(header)) => Some(Reply::bare(header, Code::ServFail)),
+        Err(QueryError::Operation(header) | QueryError::Malformed(header)) => {
+            Reply::bare(header, ResponseCode::ServFail).finish()
+        }
     }
 }
 
 /// The result of looking a question up in the table.
 pub(crate) enum Lookup {
     Addresses(Vec<IpAddr>),
-    Names(Vec<LabelsBuf>),
+    Names(Vec<rr::Name>),
     /// The domain's SOA record.
     Authority,
     /// An ANY query for a name that has records (RFC 8482 §4.2).
     Any,
     NoData,
     NoName,
-    Refused(Code),
+    Refused(ResponseCode),
 }
 
 /// The zone of this resolver that a queried name belongs to.
@@ -144,11 +149,11 @@ enum Zone {
 }
 
 /// Returns whether the answer depends on the client's Compose project, which is not known yet.
-fn must_wait(query: &Query<'_>, view: &View<'_>) -> bool {
+fn must_wait(query: &Query, view: &View<'_>) -> bool {
     let Some(client) = view.client else {
         return false;
     };
-    match classify(query.name, query.kind, view) {
+    match classify(query, view) {
         Some(Zone::Inside(Some(name))) => client.must_wait(&name, view.table),
         Some(_) | None => false,
     }
@@ -157,28 +162,28 @@ fn must_wait(query: &Query<'_>, view: &View<'_>) -> bool {
 /// Looks a query up; returns `None` if this resolver is not authoritative for it. `endpoints` are those of a client on
 /// Docker's networks, which has Docker's resolver too.
 pub(crate) fn find(
-    query: &Query<'_>,
+    query: &Query,
     view: &View<'_>,
     endpoints: Option<&[Endpoint]>,
     is_elsewhere: impl Fn(IpAddr) -> bool,
 ) -> Option<Lookup> {
     let kind = query.kind;
-    if matches!(kind, kind::AXFR | kind::IXFR) {
+    if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
         // We do not serve zone transfers, and one from upstream would span several replies.
-        return Some(Lookup::Refused(Code::Refused));
+        return Some(Lookup::Refused(ResponseCode::Refused));
     }
-    let zone = classify(query.name, kind, view)?;
-    if query.edns.is_some_and(|edns| edns.version > 0) {
-        return Some(Lookup::Refused(Code::BadVers));
+    let zone = classify(query, view)?;
+    if query.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
+        return Some(Lookup::Refused(ResponseCode::BADVERS));
     }
-    if !matches!(query.class, class::IN | class::ANY) {
-        return Some(Lookup::Refused(Code::Refused));
+    if !matches!(query.class, DNSClass::IN | DNSClass::ANY) {
+        return Some(Lookup::Refused(ResponseCode::Refused));
     }
     // A bare label that weft does not have may be a name of Docker's, or of the host's servers.
-    let leaves_unknown_names = endpoints.is_some() && !query.name.is_within(view.domain.wire());
+    let leaves_unknown_names = endpoints.is_some() && !view.domain.wire().zone_of(&query.name);
     Some(match zone {
-        Zone::Apex if kind == kind::SOA => Lookup::Authority,
-        Zone::Apex if kind == kind::ANY => Lookup::Any,
+        Zone::Apex if kind == RecordType::SOA => Lookup::Authority,
+        Zone::Apex if kind == RecordType::ANY => Lookup::Any,
         Zone::Apex => Lookup::NoData,
         Zone::Inside(None) if leaves_unknown_names => return None,
         Zone::Inside(None) => Lookup::NoName,
@@ -199,33 +204,28 @@ pub(crate) fn find(
             }
         }
         Zone::Localhost => of_type(kind, vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]),
-        Zone::Reverse(names) if kind == kind::PTR => Lookup::Names(names.iter().map(Name::wire).collect()),
-        Zone::Reverse(_) if kind == kind::ANY => Lookup::Any,
+        Zone::Reverse(names) if kind == RecordType::PTR => Lookup::Names(names.iter().filter_map(Name::wire).collect()),
+        Zone::Reverse(_) if kind == RecordType::ANY => Lookup::Any,
         Zone::Reverse(_) => Lookup::NoData,
     })
 }
 
 /// Returns the zone that a queried name belongs to, or `None` if it is in none of this resolver's.
-fn classify(queried: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Zone> {
+fn classify(query: &Query, view: &View<'_>) -> Option<Zone> {
     let domain = view.domain.wire();
-    if queried.is(domain) {
+    if query.name == *domain {
         return Some(Zone::Apex);
     }
-    let is_in_domain = queried.is_within(domain);
-    if !is_in_domain && queried.is_within(LOCALHOST) {
+    let is_in_domain = domain.zone_of(&query.name);
+    if !is_in_domain && query.name.is_localhost() {
         return Some(Zone::Localhost);
     }
-    let wants_address = matches!(kind, kind::A | kind::AAAA | kind::ANY);
-    if is_in_domain || (queried.iter().count() == 1 && wants_address) {
-        return Some(Zone::Inside(to_name(queried, view.domain)));
+    let wants_address = matches!(query.kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
+    if is_in_domain || (query.name.iter().len() == 1 && wants_address) {
+        return Some(Zone::Inside(query.text().and_then(|text| Name::new(&text, view.domain).ok())));
     }
-    let names = view.table.reverse(queried.reversed_address()?);
+    let names = view.table.reverse(query.reversed_address()?);
     if names.is_empty() { None } else { Some(Zone::Reverse(names)) }
-}
-
-/// Converts a queried name into a name of the domain; returns `None` if it is not a valid one.
-fn to_name(queried: Labels<'_>, domain: &Domain) -> Option<Name> {
-    Name::new(&queried.to_text()?, domain).ok()
 }
 
 /// Drops the addresses that the client is known not to reach, unless there are no others.
@@ -238,61 +238,60 @@ fn prefer_reachable(addresses: Vec<IpAddr>, is_elsewhere: impl Fn(IpAddr) -> boo
 }
 
 /// Returns the records of one type for a name with these addresses.
-pub(crate) fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Lookup {
-    if kind == kind::ANY {
+pub(crate) fn of_type(kind: RecordType, mut found: Vec<IpAddr>) -> Lookup {
+    if kind == RecordType::ANY {
         return Lookup::Any;
     }
-    found.retain(|addr| Data::Address(*addr).kind() == kind);
+    found.retain(|addr| RData::from(*addr).record_type() == kind);
     if found.is_empty() { Lookup::NoData } else { Lookup::Addresses(found) }
 }
 
-fn reply(query: &Query<'_>, lookup: Lookup, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> QueryAction {
+fn reply(query: &Query, lookup: Lookup, view: &View<'_>, transport: Transport, rng: &mut impl Rng) -> QueryAction {
     let (code, verdict) = match &lookup {
-        Lookup::Addresses(_) | Lookup::Names(_) | Lookup::Authority | Lookup::Any => (Code::NoError, Verdict::Found),
-        Lookup::NoData => (Code::NoError, Verdict::NoData),
-        Lookup::NoName => (Code::NxDomain, Verdict::NoName),
+        Lookup::Addresses(_) | Lookup::Names(_) | Lookup::Authority | Lookup::Any => {
+            (ResponseCode::NoError, Verdict::Found)
+        }
+        Lookup::NoData => (ResponseCode::NoError, Verdict::NoData),
+        Lookup::NoName => (ResponseCode::NXDomain, Verdict::NoName),
         Lookup::Refused(code) => (*code, Verdict::Refused),
     };
-    let mut reply = Reply::new(query, code, limit);
-    if verdict != Verdict::Refused {
-        reply.set(flag::AUTHORITATIVE);
-    }
-    let domain = view.domain.wire();
+    let mut reply = Reply::new(query, code, transport);
+    reply.message.metadata.authoritative = verdict != Verdict::Refused;
+    let ttl = view.ttl;
     match lookup {
         Lookup::Addresses(mut addresses) => {
             shuffle(&mut addresses, rng);
-            for addr in addresses {
-                if !reply.answer(query.name, view.ttl, Data::Address(addr)) {
-                    break;
-                }
-            }
+            reply.answer(query, addresses.into_iter().map(|addr| (addr.into(), ttl)));
         }
         // Keep the order stable: many clients treat the first name as the canonical one.
-        Lookup::Names(names) => {
-            for name in names {
-                if !reply.answer(query.name, view.ttl, Data::Ptr(name.labels())) {
-                    break;
-                }
-            }
-        }
-        Lookup::Authority => {
-            reply.answer(query.name, view.ttl, Data::Soa(domain));
-        }
-        Lookup::Any => {
-            reply.answer(query.name, view.ttl, Data::AnyPlaceholder);
-        }
+        Lookup::Names(names) => reply.answer(query, names.into_iter().map(|name| (RData::PTR(PTR(name)), ttl))),
+        Lookup::Authority => reply.answer(query, [(start_of_authority(view), ttl)]),
+        Lookup::Any => reply.answer(query, [(RData::HINFO(HINFO::new("RFC8482".to_owned(), String::new())), ttl)]),
         // The SOA record tells clients how long to cache a denial (RFC 2308 §3). Its zone must contain the name.
         Lookup::NoData | Lookup::NoName => {
-            let zone = if query.name.is_within(domain) { domain } else { query.name.parent() };
-            reply.authority(zone, view.ttl, Data::Soa(domain));
+            let domain = view.domain.wire();
+            let zone = if domain.zone_of(&query.name) { domain.clone() } else { query.name.base_name() };
+            reply.message.add_authority(rr::Record::from_rdata(zone, ttl, start_of_authority(view)));
         }
         Lookup::Refused(_) => {}
     }
-    QueryAction::Reply { bytes: reply.finish(), verdict }
+    send(reply, verdict)
 }
 
-fn rejection(header: Header, code: Code) -> QueryAction {
-    QueryAction::Reply { bytes: Reply::bare(header, code), verdict: Verdict::Refused }
+/// Returns the domain's SOA record. There are no secondary servers, so only the time for which a denial may be cached
+/// means anything.
+fn start_of_authority(view: &View<'_>) -> RData {
+    const HOUR: i32 = 3600;
+    let domain = view.domain.wire();
+    RData::SOA(SOA::new(domain.clone(), domain.clone(), 1, HOUR, HOUR, HOUR, view.ttl))
+}
+
+fn rejection(header: Metadata, code: ResponseCode) -> QueryAction {
+    send(Reply::bare(header, code), Verdict::Refused)
+}
+
+fn send(reply: Reply, verdict: Verdict) -> QueryAction {
+    reply.finish().map_or(QueryAction::Ignore, |bytes| QueryAction::Reply { bytes, verdict })
 }
 
 /// Shuffles the values uniformly.
@@ -313,8 +312,7 @@ const MAX_ADDRESSES_FILTERED_BY_NETWORK: usize = 256;
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use hickory_proto::op::{self, Edns, Message, MessageType, OpCode, ResponseCode};
-    use hickory_proto::rr::{self, DNSClass, RData, RecordType};
+    use hickory_proto::op::{self, Edns, Message, MessageType, OpCode};
     use proptest::prelude::*;
     use rand_chacha::ChaCha20Rng;
     use rand_core::SeedableRng;

@@ -15,6 +15,8 @@
 
 use std::net::IpAddr;
 
+use hickory_proto::op::ResponseCode;
+use hickory_proto::rr::RecordType;
 use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use weft_wire::Network;
@@ -22,8 +24,7 @@ use weft_wire::Network;
 use crate::answer::{Lookup, answer_by, find, of_type};
 pub use crate::client::Endpoint;
 use crate::name::{DOCKER_ZONE, encode};
-use crate::query::{Query, kind};
-use crate::reply::Code;
+use crate::query::Query;
 use crate::{Client, Name, QueryAction, Transport, View, declared};
 
 /// The circumstances of a query that Docker's plugin passes on from a container.
@@ -64,7 +65,7 @@ pub fn is_dotted(name: &Name) -> bool {
 /// Returns whether a raw query asks for the IPv4 address of a name with dots, as for a server on the internet.
 pub fn asks_for_dotted_name(query: &[u8]) -> bool {
     Query::parse(query)
-        .is_ok_and(|query| query.kind == kind::A && query.name.to_text().is_some_and(|name| name.contains('.')))
+        .is_ok_and(|query| query.kind == RecordType::A && query.text().is_some_and(|name| name.contains('.')))
 }
 
 /// Decides how to handle a raw query from Docker's plugin. `network_of` gives the network of a container's address.
@@ -78,7 +79,7 @@ pub fn answer(
     let search = Search { endpoints: &origin.endpoints, view, network_of };
     answer_by(query, origin.transport, view, rng, |query| {
         let found = search.as_docker(query).or_else(|| search.as_weft(query));
-        if origin.forwards { found } else { found.or(Some(Lookup::Refused(Code::Refused))) }
+        if origin.forwards { found } else { found.or(Some(Lookup::Refused(ResponseCode::Refused))) }
     })
 }
 
@@ -90,22 +91,22 @@ struct Search<'a, F> {
 }
 
 impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
-    fn as_docker(&self, query: &Query<'_>) -> Option<Lookup> {
+    fn as_docker(&self, query: &Query) -> Option<Lookup> {
         match query.kind {
-            kind::PTR => self.reverse(query.name.reversed_address()?),
-            kind::A | kind::AAAA if !query.name.is_within(self.view.domain.wire()) => {
-                Some(of_type(query.kind, self.forward(&query.name.to_text()?)?))
+            RecordType::PTR => self.reverse(query.reversed_address()?),
+            RecordType::A | RecordType::AAAA if !self.view.domain.wire().zone_of(&query.name) => {
+                Some(of_type(query.kind, self.forward(&query.text()?)?))
             }
             _ => None,
         }
     }
 
-    fn as_weft(&self, query: &Query<'_>) -> Option<Lookup> {
+    fn as_weft(&self, query: &Query) -> Option<Lookup> {
         let found = find(query, self.view, Some(self.endpoints), |addr| self.endpoint_towards(addr).is_none())?;
         if !self.endpoints.iter().any(|endpoint| endpoint.is_of_project) {
             return Some(found);
         }
-        let is_in_domain = query.name.is_within(self.view.domain.wire());
+        let is_in_domain = self.view.domain.wire().zone_of(&query.name);
         match found {
             Lookup::Addresses(mut addresses) => {
                 addresses.retain(|addr| self.endpoint_towards(*addr).is_some());
@@ -138,7 +139,7 @@ impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
     fn reverse(&self, addr: IpAddr) -> Option<Lookup> {
         let network = self.endpoint_towards(addr)?.network.as_ref()?;
         let name = self.view.table.names_at(addr).find_map(|name| of_kind(name, REVERSE))?;
-        Some(Lookup::Names(vec![encode(&format!("{name}.{network}"))?]))
+        Some(Lookup::Names(vec![encode(&format!("{name}.{network}")).ok()?]))
     }
 
     /// Returns the addresses that a name has on the network of one endpoint, if it has any.
@@ -211,7 +212,7 @@ const SHORT_ID_DIGITS: usize = 12;
 #[cfg(test)]
 mod tests {
     use hickory_proto::op::{self, Message};
-    use hickory_proto::rr::{self, RecordType};
+    use hickory_proto::rr;
     use rand_chacha::ChaCha20Rng;
     use rand_core::SeedableRng;
     use weft_wire::PeerName;

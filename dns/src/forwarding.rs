@@ -2,10 +2,14 @@
 
 use std::net::IpAddr;
 
+use hickory_proto::op::{self, Header, Message, ResponseCode};
+use hickory_proto::rr::RecordType;
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
+
 use crate::Domain;
 use crate::name::encode;
-use crate::query::{PLAIN_UDP, Query, Transport, flag, kind, step_over_name, words};
-use crate::reply::{Code, Data, Reply};
+use crate::query::{Query, Transport};
+use crate::reply::Reply;
 
 /// The kind of a DNS query, as far as it decides which resolver the forwarder asks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,12 +35,14 @@ impl Question {
         let Ok(query) = Query::parse(query) else {
             return Self::Other;
         };
-        if query.name.is_within(domain.wire()) {
+        if domain.wire().zone_of(&query.name) {
             return Self::InDomain;
         }
-        match (query.name.to_text(), query.kind) {
-            (Some(name), kind::A | kind::AAAA) => Self::Addresses { name, is_ipv6: query.kind == kind::AAAA },
-            _ => query.name.reversed_address().map_or(Self::Other, Self::Reverse),
+        match (query.text(), query.kind) {
+            (Some(name), RecordType::A | RecordType::AAAA) => {
+                Self::Addresses { name, is_ipv6: query.kind == RecordType::AAAA }
+            }
+            _ => query.reversed_address().map_or(Self::Other, Self::Reverse),
         }
     }
 }
@@ -56,17 +62,20 @@ pub enum Outcome {
 
 impl Outcome {
     /// Parses a raw reply.
-    pub fn of(mut reply: &[u8]) -> Self {
-        let Some([_, flags, questions, answers, ..]) = words::<6>(&mut reply) else {
+    pub fn of(reply: &[u8]) -> Self {
+        let mut decoder = BinDecoder::new(reply);
+        let Ok(header) = Header::read(&mut decoder) else {
             return Self::Failed;
         };
-        match flags & flag::RCODE {
-            code if code == Code::NoError as u16 => {
-                addresses(reply, questions, answers).map_or(Self::Failed, Self::Addresses)
-            }
-            code if code == Code::NxDomain as u16 => Self::NoName,
-            code if code == Code::Refused as u16 => Self::Refused,
-            _ => Self::Failed,
+        let code = header.metadata.response_code;
+        if code == ResponseCode::NXDomain {
+            Self::NoName
+        } else if code == ResponseCode::Refused {
+            Self::Refused
+        } else if code == ResponseCode::NoError {
+            addresses(&mut decoder, &header).map_or(Self::Failed, Self::Addresses)
+        } else {
+            Self::Failed
         }
     }
 }
@@ -74,54 +83,37 @@ impl Outcome {
 /// Returns a query of the same type for another name; `None` if the query is malformed or the name is invalid.
 pub fn with_name(query: &[u8], name: &str) -> Option<Vec<u8>> {
     let Query { header, kind, class, .. } = Query::parse(query).ok()?;
-    let header = [header.id, header.flags, 1, 0, 0, 0].map(u16::to_be_bytes);
-    let rest = [kind, class].map(u16::to_be_bytes);
-    Some([header.as_flattened(), encode(name)?.labels().as_bytes(), rest.as_flattened()].concat())
+    let mut question = op::Query::query(encode(name).ok()?, kind);
+    question.set_query_class(class);
+    let mut message = Message::new(header.id, header.message_type, header.op_code);
+    message.metadata = header;
+    message.add_query(question).to_vec().ok()
 }
 
 /// Builds the reply that a name does not exist; returns `None` if the query is malformed.
 pub fn denial(query: &[u8]) -> Option<Vec<u8>> {
-    Some(Reply::new(&Query::parse(query).ok()?, Code::NxDomain, PLAIN_UDP).finish())
+    Reply::new(&Query::parse(query).ok()?, ResponseCode::NXDomain, Transport::Udp).finish()
 }
 
 /// Builds a reply with these addresses, each with its time to live; returns `None` if the query is malformed.
 pub fn reply_with(query: &[u8], transport: Transport, addresses: &[(IpAddr, u32)]) -> Option<Vec<u8>> {
     let query = Query::parse(query).ok()?;
-    let mut reply = Reply::new(&query, Code::NoError, query.limit(transport));
-    for (address, ttl) in addresses {
-        if !reply.answer(query.name, *ttl, Data::Address(*address)) {
-            break;
-        }
-    }
-    Some(reply.finish())
+    let mut reply = Reply::new(&query, ResponseCode::NoError, transport);
+    reply.answer(&query, addresses.iter().map(|(address, ttl)| ((*address).into(), *ttl)));
+    reply.finish()
 }
 
-/// Parses the address records in the answer section of a message's body.
-fn addresses(mut body: &[u8], questions: u16, answers: u16) -> Option<Vec<(IpAddr, u32)>> {
-    for _ in 0..questions {
-        step_over_name(&mut body)?;
-        words::<2>(&mut body)?;
-    }
-    let mut addresses = Vec::new();
-    for _ in 0..answers {
-        step_over_name(&mut body)?;
-        let [kind, _class, ttl_high, ttl_low, length] = words(&mut body)?;
-        let (data, rest) = body.split_at_checked(length.into())?;
-        body = rest;
-        let address = match kind {
-            kind::A => IpAddr::from(<[u8; 4]>::try_from(data).ok()?),
-            kind::AAAA => IpAddr::from(<[u8; 16]>::try_from(data).ok()?),
-            _ => continue,
-        };
-        addresses.push((address, u32::from(ttl_high) << 16 | u32::from(ttl_low)));
-    }
-    Some(addresses)
+/// Parses the address records in the answer section of a message's body. The later sections are not read.
+fn addresses(body: &mut BinDecoder<'_>, header: &Header) -> Option<Vec<(IpAddr, u32)>> {
+    Message::read_queries(body, header.counts.queries.into()).ok()?;
+    let (answers, ..) =
+        Message::read_records(body, header.counts.answers.into(), false, header.metadata.op_code).ok()?;
+    Some(answers.iter().filter_map(|record| Some((record.data.ip_addr()?, record.ttl))).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::op::{self, Message};
-    use hickory_proto::rr::{self, RecordType};
+    use hickory_proto::rr;
     use proptest::prelude::*;
 
     use super::*;

@@ -15,7 +15,6 @@ mod declared;
 pub mod docker;
 mod fixed;
 pub mod forwarding;
-mod labels;
 mod name;
 mod query;
 mod reply;

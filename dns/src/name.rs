@@ -7,15 +7,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use hickory_proto::rr;
 use thiserror::Error;
-
-use crate::labels::{Labels, LabelsBuf, MAX_LABEL, MAX_NAME};
 
 /// The domain of all container names, such as `weft.local.`; lower case, with the trailing dot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Domain {
     text: Arc<str>,
-    wire: LabelsBuf,
+    wire: Arc<rr::Name>,
 }
 
 impl Domain {
@@ -25,8 +24,8 @@ impl Domain {
     }
 
     /// Returns the domain in DNS wire format.
-    pub(crate) fn wire(&self) -> Labels<'_> {
-        self.wire.labels()
+    pub(crate) fn wire(&self) -> &rr::Name {
+        &self.wire
     }
 }
 
@@ -55,9 +54,9 @@ impl FromStr for Domain {
 
     /// Parses one or more dot-separated labels, ignoring case and a trailing dot.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let full = format!("{}.", normalize(text));
-        check(&full).map_err(|why| ParseDomainError { text: truncate_for_error(text), why })?;
-        Ok(Self { wire: LabelsBuf::from_checked(&full), text: full.into() })
+        let lower = normalize(text);
+        let wire = encode(&lower).map_err(|why| ParseDomainError { text: truncate_for_error(text), why })?;
+        Ok(Self { wire: wire.into(), text: format!("{lower}.").into() })
     }
 }
 
@@ -97,8 +96,8 @@ impl Name {
     }
 
     /// Returns the name in DNS wire format.
-    pub(crate) fn wire(&self) -> LabelsBuf {
-        LabelsBuf::from_checked(&self.text)
+    pub(crate) fn wire(&self) -> Option<rr::Name> {
+        rr::Name::from_ascii(&*self.text).ok()
     }
 
     /// Returns the name without the domain and the dot before it.
@@ -189,11 +188,11 @@ pub enum SyntaxError {
     Hyphen,
 }
 
-/// Encodes any name, inside the domain or not; returns `None` if it is not valid.
-pub(crate) fn encode(text: &str) -> Option<LabelsBuf> {
+/// Encodes any name that is given without its final dot, inside the domain or not.
+pub(crate) fn encode(text: &str) -> Result<rr::Name, SyntaxError> {
     let full = format!("{text}.");
-    check(&full).ok()?;
-    Some(LabelsBuf::from_checked(&full))
+    check(&full)?;
+    rr::Name::from_ascii(full).map_err(|_| SyntaxError::NameTooLong)
 }
 
 fn check(full: &str) -> Result<(), SyntaxError> {
@@ -232,15 +231,18 @@ fn truncate_for_error(text: &str) -> String {
 
 /// The subdomain of the records of [`crate::docker`], with the dot before it.
 pub(crate) const DOCKER_ZONE: &str = "._docker";
+/// Maximum length of a label (RFC 1035 §2.3.4).
+const MAX_LABEL: usize = 63;
 /// Maximum length of a name with its trailing dot. On the wire each label has a length byte instead of a dot, and a
-/// zero byte ends the name.
-const MAX_TEXT: usize = MAX_NAME - 1;
+/// zero byte ends the name, which makes the 255 bytes of RFC 1035 §2.3.4.
+const MAX_TEXT: usize = 254;
 /// Maximum number of labels before the domain; a service in a cluster's namespace has three.
 const MAX_DEPTH: usize = 8;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hickory_proto::serialize::binary::BinEncodable;
 
     fn weft() -> Domain {
         "weft.local".parse().unwrap()
@@ -304,7 +306,7 @@ mod tests {
     fn the_longest_name_fits_a_dns_message_and_one_more_character_does_not() {
         let domain: Domain = format!("{0}.{0}.{0}", "d".repeat(63)).parse().unwrap();
         let longest = Name::new(&"n".repeat(61), &domain).unwrap();
-        assert_eq!(longest.wire().labels().as_bytes().len(), 255);
+        assert_eq!(longest.wire().unwrap().to_bytes().unwrap().len(), 255);
         assert!(Name::new(&"n".repeat(62), &domain).is_err());
     }
 

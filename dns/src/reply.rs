@@ -1,254 +1,113 @@
 //! Writes a reply (RFC 1035 §4.1): the header, the question as it came, as many records as fit, and our EDNS
 //! parameters.
 
-use std::net::IpAddr;
-use std::ops::Range;
+use hickory_proto::op::{self, Edns, Message, Metadata, ResponseCode};
+use hickory_proto::rr::{RData, Record};
 
-use crate::labels::Labels;
-use crate::query::{DNSSEC_OK, Edns, Header, MAX_UDP, POINTER, Query, class, flag, kind};
+use crate::query::{MAX_UDP, Query, Transport};
 
-/// The outcome of a query (RCODE).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Code {
-    NoError = 0,
-    FormErr = 1,
-    ServFail = 2,
-    NxDomain = 3,
-    NotImp = 4,
-    Refused = 5,
-    /// The EDNS version is not supported. The code's upper bits go into the OPT record (RFC 6891 §6.1.3).
-    BadVers = 16,
-}
-
-/// The contents of a record.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Data<'a> {
-    /// The address of an A or AAAA record.
-    Address(IpAddr),
-    Ptr(Labels<'a>),
-    /// An SOA record with this name as server and as contact. There are no secondary servers, so only the time for
-    /// which a denial may be cached means anything; it is the record's TTL.
-    Soa(Labels<'a>),
-    /// The HINFO that stands for all records of a name (RFC 8482 §4.2).
-    AnyPlaceholder,
-}
-
-/// A reply that is being written. It never grows past the limit it was given.
+/// A reply that is being put together.
 #[derive(Debug)]
 pub(crate) struct Reply {
-    bytes: Vec<u8>,
-    /// The length to which `bytes` may grow, so that the OPT record still fits.
-    capacity: usize,
-    /// The ranges of `bytes` that hold uncompressed names; later names point into these.
-    full_names: Vec<Range<usize>>,
-    code: Code,
-    edns: Option<Edns>,
+    pub(crate) message: Message,
+    /// The size in bytes that the client accepts.
+    limit: usize,
 }
 
 impl Reply {
-    /// Builds a reply that echoes only the header, for a query that was not understood.
-    pub(crate) fn bare(header: Header, code: Code) -> Vec<u8> {
-        let echoed = flag::OPCODE | flag::RECURSION_DESIRED | flag::CHECKING_DISABLED;
-        let ours = flag::RESPONSE | flag::RECURSION_AVAILABLE | (code as u16 & flag::RCODE);
-        let words = [header.id, (header.flags & echoed) | ours, 0, 0, 0, 0];
-        words.map(u16::to_be_bytes).concat()
+    /// Starts a reply that echoes only the header, for a query that was not understood.
+    pub(crate) fn bare(header: Metadata, code: ResponseCode) -> Self {
+        let mut message = Message::response(header.id, header.op_code);
+        message.metadata = Metadata::response_from_request(&header);
+        message.metadata.recursion_available = true;
+        message.metadata.response_code = code;
+        Self { message, limit: usize::MAX }
     }
 
-    /// Starts a reply without records, which may grow to `limit` bytes. The limit is at least 512, so the question
-    /// fits.
-    pub(crate) fn new(query: &Query<'_>, code: Code, limit: u16) -> Self {
-        let mut reply = Self {
-            bytes: Self::bare(query.header, code),
-            capacity: usize::from(limit) - query.edns.map_or(0, |_| OPT_LEN),
-            full_names: Vec::new(),
-            code,
-            edns: query.edns,
-        };
-        reply.name(query.name);
-        reply.words(&[query.kind, query.class]);
-        reply.update(QUESTIONS, |_| 1);
-        reply
-    }
-
-    /// Sets one of the header's [`flag`]s.
-    pub(crate) fn set(&mut self, flag: u16) {
-        self.update(FLAGS, |flags| flags | flag);
-    }
-
-    /// Adds an answer. If it does not fit, marks the reply as truncated and returns false.
-    pub(crate) fn answer(&mut self, owner: Labels<'_>, ttl: u32, data: Data<'_>) -> bool {
-        let fits = self.record(ANSWERS, owner, ttl, data);
-        if !fits {
-            self.set(flag::TRUNCATED);
+    /// Starts a reply without records. It has an OPT record if the query has one.
+    pub(crate) fn new(query: &Query, code: ResponseCode, transport: Transport) -> Self {
+        let Self { mut message, .. } = Self::bare(query.header, code);
+        let mut question = op::Query::query(query.name.clone(), query.kind);
+        question.set_query_class(query.class);
+        message.add_query(question);
+        if let Some(theirs) = &query.edns {
+            let mut ours = Edns::new();
+            ours.set_max_payload(MAX_UDP).set_dnssec_ok(theirs.flags().dnssec_ok);
+            message.set_edns(ours);
         }
-        fits
+        Self { message, limit: query.limit(transport).into() }
     }
 
-    /// Adds an authority record, after all answers. One that does not fit is left out, since clients do without it.
-    pub(crate) fn authority(&mut self, owner: Labels<'_>, ttl: u32, data: Data<'_>) {
-        self.record(AUTHORITIES, owner, ttl, data);
-    }
-
-    /// Returns the whole message, with an OPT record if the query had one.
-    pub(crate) fn finish(mut self) -> Vec<u8> {
-        if let Some(edns) = self.edns {
-            let code_and_version = (self.code as u16 >> 4) << 8;
-            let flags = if edns.dnssec_ok { DNSSEC_OK } else { 0 };
-            // The OPT record's owner is the root, and it has no data.
-            self.bytes.push(0);
-            self.words(&[kind::OPT, MAX_UDP, code_and_version, flags, 0]);
-            self.update(ADDITIONALS, |_| 1);
+    /// Adds answers to the question, each with its time to live. It leaves out those that are certain not to fit.
+    pub(crate) fn answer(&mut self, query: &Query, answers: impl IntoIterator<Item = (RData, u32)>) {
+        for (data, ttl) in answers.into_iter().take(self.limit / RECORD_HEADER_LEN) {
+            self.message.add_answer(Record::from_rdata(query.name.clone(), ttl, data));
         }
-        self.bytes
     }
 
-    /// Appends a record and counts it in `section`, if it fits.
-    fn record(&mut self, section: usize, owner: Labels<'_>, ttl: u32, data: Data<'_>) -> bool {
-        let start = self.bytes.len();
-        let name_count = self.full_names.len();
-        self.name(owner);
-        self.words(&[data.kind(), class::IN]);
-        self.bytes.extend(ttl.to_be_bytes());
-        let length_at = self.bytes.len();
-        self.words(&[0]);
-        match data {
-            Data::Address(IpAddr::V4(addr)) => self.bytes.extend(addr.octets()),
-            Data::Address(IpAddr::V6(addr)) => self.bytes.extend(addr.octets()),
-            Data::Ptr(name) => self.name(name),
-            Data::Soa(name) => {
-                self.name(name);
-                self.name(name);
-                // Serial, refresh, retry, expire, minimum.
-                let numbers = [1, HOUR, HOUR, HOUR, ttl].map(u32::to_be_bytes);
-                self.bytes.extend(numbers.as_flattened());
+    /// Encodes the reply within its limit. An authority record that does not fit is left out, since clients do without
+    /// it. If answers are left out, the reply is marked as truncated.
+    ///
+    /// The encoder's own limit would cut too early, because it needs room for each name before it compresses it.
+    pub(crate) fn finish(mut self) -> Option<Vec<u8>> {
+        loop {
+            let bytes = self.message.to_vec().ok()?;
+            if bytes.len() <= self.limit {
+                return Some(bytes);
             }
-            Data::AnyPlaceholder => self.bytes.extend(b"\x07RFC8482\0"),
-        }
-        if self.bytes.len() > self.capacity {
-            self.bytes.truncate(start);
-            self.full_names.truncate(name_count);
-            return false;
-        }
-        let length = (self.bytes.len() - length_at - 2) as u16;
-        self.update(length_at, |_| length);
-        self.update(section, |count| count + 1);
-        true
-    }
-
-    /// Appends a name, with a pointer for the longest suffix that the message has already (RFC 1035 §4.1.4).
-    fn name(&mut self, name: Labels<'_>) {
-        let whole = name.as_bytes();
-        // The root alone is shorter than a pointer.
-        let mut suffixes = name.ancestors().map(Labels::as_bytes).filter(|suffix| suffix.len() > 1);
-        match suffixes.find_map(|suffix| Some((suffix.len(), self.pointer_to(suffix)?))) {
-            Some((len, pointer)) => {
-                self.bytes.extend(&whole[..whole.len() - len]);
-                self.words(&[pointer]);
+            if self.message.authorities.pop().is_none() {
+                let fitting = self.message.answers.len() * self.limit / bytes.len();
+                self.message.answers.pop()?;
+                self.message.answers.truncate(fitting);
+                self.message.metadata.truncation = true;
             }
-            None => {
-                let start = self.bytes.len();
-                self.bytes.extend(whole);
-                self.full_names.push(start..self.bytes.len());
-            }
-        }
-    }
-
-    /// Returns a compression pointer to an earlier occurrence of a suffix, if one is within a pointer's range.
-    fn pointer_to(&self, suffix: &[u8]) -> Option<u16> {
-        let name = self.full_names.iter().find(|name| self.bytes[name.start..name.end].ends_with(suffix))?;
-        let offset = u16::try_from(name.end - suffix.len()).ok()?;
-        let pointer_bits = u16::from(POINTER) << 8;
-        if offset & pointer_bits == 0 { Some(pointer_bits | offset) } else { None }
-    }
-
-    fn words(&mut self, words: &[u16]) {
-        for word in words {
-            self.bytes.extend(word.to_be_bytes());
-        }
-    }
-
-    /// Changes the word that was written at this offset.
-    fn update(&mut self, at: usize, change: impl FnOnce(u16) -> u16) {
-        let word = u16::from_be_bytes([self.bytes[at], self.bytes[at + 1]]);
-        self.bytes[at..at + 2].copy_from_slice(&change(word).to_be_bytes());
-    }
-}
-
-impl Data<'_> {
-    /// Returns the record's type, one of the constants in [`kind`].
-    pub(crate) fn kind(self) -> u16 {
-        match self {
-            Self::Address(IpAddr::V4(_)) => kind::A,
-            Self::Address(IpAddr::V6(_)) => kind::AAAA,
-            Self::Ptr(_) => kind::PTR,
-            Self::Soa(_) => kind::SOA,
-            Self::AnyPlaceholder => kind::HINFO,
         }
     }
 }
 
-// Offsets in the header.
-const FLAGS: usize = 2;
-const QUESTIONS: usize = 4;
-const ANSWERS: usize = 6;
-const AUTHORITIES: usize = 8;
-const ADDITIONALS: usize = 10;
-
-/// Size in bytes of an OPT record without options.
-const OPT_LEN: usize = 11;
-const HOUR: u32 = 3600;
+/// The bytes of a record before its data, if its name is a pointer.
+const RECORD_HEADER_LEN: usize = 12;
 
 #[cfg(test)]
 mod tests {
-    use hickory_proto::op::Message;
+    use hickory_proto::rr::rdata::PTR;
+    use hickory_proto::rr::{self, RecordType};
     use proptest::prelude::*;
 
     use super::*;
-    use crate::labels::LabelsBuf;
 
-    fn query_for(name: &str) -> Vec<u8> {
-        let name = LabelsBuf::from_checked(name);
-        let header = [0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        [&header, name.labels().as_bytes(), &[0, 12, 0, 1]].concat()
+    /// Returns the reply with these names to a client that accepts `limit` bytes.
+    fn reply(asked: &str, names: &[impl AsRef<str>], limit: u16) -> Vec<u8> {
+        let mut message = Message::new(1, op::MessageType::Query, op::OpCode::Query);
+        message.add_query(op::Query::query(rr::Name::from_ascii(asked).unwrap(), RecordType::PTR));
+        message.edns.insert(Edns::new()).set_max_payload(limit);
+        let query = Query::parse(&message.to_vec().unwrap()).unwrap();
+        let mut reply = Reply::new(&query, ResponseCode::NoError, Transport::Udp);
+        reply.answer(&query, names.iter().map(|name| (RData::PTR(PTR(rr::Name::from_ascii(name).unwrap())), 1)));
+        reply.finish().unwrap()
     }
 
     #[test]
     fn name_compression_writes_the_domain_once() {
-        let query = query_for("1.0.32.10.in-addr.arpa.");
-        let query = Query::parse(&query).unwrap();
-        let mut reply = Reply::new(&query, Code::NoError, 512);
-        for name in ["a.weft.local.", "b.weft.local."].map(LabelsBuf::from_checked) {
-            assert!(reply.answer(query.name, 1, Data::Ptr(name.labels())));
-        }
-        let bytes = reply.finish();
+        let bytes = reply("1.0.32.10.in-addr.arpa.", &["a.weft.local.", "b.weft.local."], 512);
         assert_eq!(bytes.windows(4).filter(|w| w == b"weft").count(), 1);
     }
 
     proptest! {
         /// The names are of few letters, so that many share their ends.
         #[test]
-        fn hickory_reads_back_the_compressed_names_that_fit(
+        fn a_reply_has_the_first_names_and_is_marked_if_it_lacks_any(
             asked in "([ab]{1,2}\\.){1,4}",
             names in prop::collection::vec("([ab]{1,2}\\.){1,4}", 0..60),
             limit in 512_u16..700,
         ) {
-            let query = query_for(&asked);
-            let query = Query::parse(&query).unwrap();
-            let mut reply = Reply::new(&query, Code::NoError, limit);
-            let mut written = Vec::new();
-            for name in &names {
-                if !reply.answer(query.name, 1, Data::Ptr(LabelsBuf::from_checked(name).labels())) {
-                    break;
-                }
-                written.push(name.clone());
-            }
-            let bytes = reply.finish();
+            let bytes = reply(&asked, &names, limit);
             prop_assert!(bytes.len() <= usize::from(limit));
             let read = Message::from_vec(&bytes).unwrap();
-            prop_assert_eq!(read.truncation, written.len() < names.len());
+            prop_assert_eq!(read.truncation, read.answers.len() < names.len());
             prop_assert!(read.answers.iter().all(|record| record.name.to_string() == asked));
             let read: Vec<String> = read.answers.iter().map(|record| record.data.to_string()).collect();
-            prop_assert_eq!(read, written);
+            prop_assert!(names.starts_with(&read) && read.len() >= names.len().min(16));
         }
     }
 }

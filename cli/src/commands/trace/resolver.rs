@@ -5,16 +5,16 @@ use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
 use weft_linux::container::inside::ContainerRoot;
 use weft_linux::net::resolv_conf::{options, search_domains, servers};
 
 use super::sender::Sender;
 
 const DNS_PORT: u16 = 53;
-const A: u16 = 1;
-const AAAA: u16 = 28;
-const NO_ERROR: u8 = 0;
-const NO_SUCH_NAME: u8 = 3;
+/// The id of each query. Each has a socket of its own, so any id does.
+const QUERY_ID: u16 = 0x7766;
 /// The most name servers that are used, as in the C libraries (`MAXNS`).
 const MAX_SERVERS: usize = 3;
 /// A query is repeated at this interval, for a little longer than a forwarder waits for its own servers.
@@ -120,15 +120,15 @@ impl Resolver {
 /// Asks one server for the addresses of exactly this name.
 pub(super) fn ask(sender: &Sender, server: IpAddr, name: &str) -> Resolution {
     let mut found = Vec::new();
-    for kind in [A, AAAA] {
+    for kind in [RecordType::A, RecordType::AAAA] {
         let Some(query) = query(name, kind) else {
             return Resolution::Unknown;
         };
         let reply = exchange(sender, server, &query).ok();
-        match reply.and_then(|reply| answer(&reply, query.len())) {
-            Some((NO_ERROR, addresses)) => found.extend(addresses),
+        match reply.and_then(|reply| answer(&reply)) {
+            Some((ResponseCode::NoError, addresses)) => found.extend(addresses),
             _ if !found.is_empty() => {}
-            Some((NO_SUCH_NAME, _)) => return Resolution::Unknown,
+            Some((ResponseCode::NXDomain, _)) => return Resolution::Unknown,
             _ => return Resolution::Silent,
         }
     }
@@ -153,51 +153,18 @@ fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>
     Err(ErrorKind::TimedOut.into())
 }
 
-/// Builds a recursive DNS query (RFC 1035, section 4.1). Returns `None` if a label is empty or too long.
-fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
-    // Each query has a socket of its own, so any id does.
-    let mut bytes = vec![0x77, 0x66, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.trim_end_matches('.').split('.') {
-        bytes.push(u8::try_from(label.len()).ok().filter(|len| (1..64).contains(len))?);
-        bytes.extend(label.as_bytes());
-    }
-    bytes.push(0);
-    bytes.extend([kind, 1].into_iter().flat_map(u16::to_be_bytes));
-    Some(bytes)
+/// Builds a recursive DNS query. Returns `None` if a label is empty or too long.
+fn query(name: &str, kind: RecordType) -> Option<Vec<u8>> {
+    let name = Name::from_labels(name.trim_end_matches('.').split('.').map(str::as_bytes)).ok()?;
+    let mut message = Message::new(QUERY_ID, MessageType::Query, OpCode::Query);
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(name, kind)).to_vec().ok()
 }
 
-/// Returns the response code and the addresses of a DNS reply, whose answers begin where the query ended.
-fn answer(reply: &[u8], query_len: usize) -> Option<(u8, Vec<IpAddr>)> {
-    let &[_, _, _, flags, _, _, high, low] = reply.first_chunk()?;
-    let mut rest = reply.get(query_len..).unwrap_or_default();
-    let mut addresses = Vec::new();
-    for _ in 0..u16::from_be_bytes([high, low]) {
-        let Some((kind, data, remainder)) = record(rest) else {
-            break;
-        };
-        match kind {
-            A => addresses.extend(<[u8; 4]>::try_from(data).map(IpAddr::from)),
-            AAAA => addresses.extend(<[u8; 16]>::try_from(data).map(IpAddr::from)),
-            _ => {}
-        }
-        rest = remainder;
-    }
-    Some((flags & 0xf, addresses))
-}
-
-/// Parses a DNS record, and returns its type, its data and the remaining bytes.
-fn record(mut bytes: &[u8]) -> Option<(u16, &[u8], &[u8])> {
-    // The record's name is a series of labels that ends with an empty one, or with a pointer of two bytes.
-    let bytes = loop {
-        match *bytes.first()? {
-            0 => break bytes.get(1..)?,
-            0xc0.. => break bytes.get(2..)?,
-            len => bytes = bytes.get(usize::from(len) + 1..)?,
-        }
-    };
-    let (&[kind_high, kind_low, .., len_high, len_low], bytes) = bytes.split_first_chunk::<10>()?;
-    let (data, remainder) = bytes.split_at_checked(u16::from_be_bytes([len_high, len_low]).into())?;
-    Some((u16::from_be_bytes([kind_high, kind_low]), data, remainder))
+/// Returns the response code and the addresses of a DNS reply.
+fn answer(reply: &[u8]) -> Option<(ResponseCode, Vec<IpAddr>)> {
+    let reply = Message::from_vec(reply).ok()?;
+    Some((reply.response_code, reply.answers.iter().filter_map(|record| record.data.ip_addr()).collect()))
 }
 
 #[cfg(test)]
@@ -223,14 +190,13 @@ mod tests {
 
     #[test]
     fn addresses_are_found_after_a_cname_but_not_in_a_truncated_record() {
-        let query = query("db.x", A).unwrap();
-        let mut reply = query.clone();
+        let mut reply = query("db.x", RecordType::A).unwrap();
         reply[7] = 2;
         reply.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 1, 0, 3, 1, b'y', 0]);
         reply.extend([1, b'y', 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 10, 0, 0, 7]);
-        assert_eq!(answer(&reply, query.len()), Some((NO_ERROR, vec![[10, 0, 0, 7].into()])));
+        assert_eq!(answer(&reply), Some((ResponseCode::NoError, vec![[10, 0, 0, 7].into()])));
         for len in 0..reply.len() {
-            assert!(answer(&reply[..len], query.len()).is_none_or(|(_, found)| found.is_empty()));
+            assert!(answer(&reply[..len]).is_none_or(|(_, found)| found.is_empty()));
         }
     }
 }

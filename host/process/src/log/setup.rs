@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{self, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
@@ -17,7 +17,7 @@ use weft_api::types::LogLevel;
 use weft_api::values::one_line;
 use weft_settings::parse::LogFormat;
 
-static FILTER: OnceLock<Handle<LevelFilter, Registry>> = OnceLock::new();
+static FILTER: OnceLock<Handle<Targets, Registry>> = OnceLock::new();
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 /// The variable by which processes that we start learn the format; `launch` reads it, too.
 const FORMAT_VARIABLE: &str = "WEFT_LOG_FORMAT";
@@ -74,11 +74,28 @@ pub fn set_level(level: LogLevel) -> Result<(), &'static str> {
     changed.map_err(|_| "this router does not log any more")
 }
 
-fn filter(level: LogLevel) -> LevelFilter {
-    match level {
+/// Lets only weft's own events pass. Libraries log malformed input, with which a container could flood the log.
+fn filter(level: LogLevel) -> Targets {
+    let level = match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Warning => LevelFilter::WARN,
         LogLevel::Info => LevelFilter::INFO,
         LogLevel::Debug => LevelFilter::DEBUG,
+    };
+    Targets::new().with_target("weft", level)
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn only_wefts_own_events_are_logged() {
+        let filter = filter(LogLevel::Info);
+        assert!(filter.would_enable(module_path!(), &Level::INFO));
+        assert!(!filter.would_enable(module_path!(), &Level::DEBUG));
+        assert!(!filter.would_enable("hickory_proto::rr::rdata::opt", &Level::WARN));
     }
 }
