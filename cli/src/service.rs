@@ -10,7 +10,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow};
 use weft_api::routes::DEFAULT_SOCKET;
-use weft_api::values::decoded;
 use weft_linux::system::files;
 pub(crate) use weft_process::program::UNIT;
 use weft_settings::file::{DEFAULT_CONFIG_PATH, with_values, without_saved_values};
@@ -65,8 +64,8 @@ impl Configuration {
     }
 
     fn edited(edit: impl FnOnce(&str) -> anyhow::Result<String>) -> anyhow::Result<Self> {
-        let before = match files::read(DEFAULT_CONFIG_PATH, files::MAX_SETTINGS_FILE_SIZE) {
-            Ok(bytes) => decoded(&bytes),
+        let before = match files::read_text(DEFAULT_CONFIG_PATH, files::MAX_SETTINGS_FILE_SIZE) {
+            Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => CONFIG_FILE_HEADER.to_owned(),
             Err(error) => return Err(error).with_context(|| format!("cannot read {DEFAULT_CONFIG_PATH}")),
         };

@@ -253,7 +253,7 @@ fn cleaned<'a>(arg: &Arg, raw: impl Iterator<Item = &'a OsStr>) -> Result<Vec<Os
     for raw in raw {
         let Some(more) = spelling::clean(raw, syntax(arg), arg.get_value_delimiter().is_some()) else {
             let name = arg.get_env().map_or_else(|| arg.get_id().as_str().into(), OsStr::to_string_lossy);
-            return Err(usage_error(&SettingsError::Truncated(name.into_owned())));
+            return Err(usage_error(&SettingsError::NotUtf8(name.into_owned())));
         };
         values.extend(more);
     }

@@ -109,9 +109,10 @@ fn read_token(text: &str) -> anyhow::Result<Token> {
     if text != "-" {
         return Ok(text.parse()?);
     }
-    let bytes = files::read_from(io::stdin(), files::MAX_SETTINGS_FILE_SIZE)
+    let text = files::read_from(io::stdin(), files::MAX_SETTINGS_FILE_SIZE)
+        .and_then(|bytes| decoded(&bytes))
         .context("cannot read the invitation from standard input")?;
-    Ok(decoded(&bytes).parse()?)
+    Ok(text.parse()?)
 }
 
 /// Saves the configuration, then enables and starts the service. A failure to save, as with a read-only `/etc`, is only

@@ -11,7 +11,6 @@ use anyhow::Context;
 use serde::Serialize;
 use weft_api::roster::{Change, HostRole, ReplaceKey};
 use weft_api::trust::{Lock, NetworkKey, Recover};
-use weft_api::values::decoded;
 use weft_linux::system::files;
 use weft_terminal::caller::{Caller, CommandResult, is_interactive};
 use weft_terminal::output::{joined, lines};
@@ -54,9 +53,8 @@ pub(super) async fn export(caller: &mut Caller, remove: bool) -> CommandResult {
 /// Unlocks the network key in a file on this host, for `time` or permanently. Ignores comments and quotes around the key.
 pub(super) async fn unlock(caller: &mut Caller, file: &Path, time: Option<Duration>) -> CommandResult {
     let file = if file == Path::new("-") { Path::new("/dev/stdin") } else { file };
-    let bytes = files::read(file, files::MAX_SETTINGS_FILE_SIZE)
+    let text = files::read_text(file, files::MAX_SETTINGS_FILE_SIZE)
         .with_context(|| format!("the network key cannot be read from {}", file.display()))?;
-    let text = decoded(&bytes);
     let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let key = words.find(|word| word.starts_with(NetworkKey::PREFIX)).unwrap_or_default().to_owned();
     Ok(caller.client.unlock(&NetworkKey { key, seconds: time.map(|time| time.as_secs()) }).await?)

@@ -103,7 +103,6 @@ fn has_weft_prefix(name: &str) -> bool {
 /// Returns the line number and an error message if an entry is malformed in a way that would lose a setting.
 fn fatal_error(entry: &Entry) -> Option<(usize, &'static str)> {
     let assignment = match entry {
-        Entry::Other { line, text } if text.contains('\0') => return Some((*line, ZERO_BYTE)),
         Entry::Other { line, text } if text.to_uppercase().contains("WEFT_") => {
             return Some((*line, "this setting cannot be read: write it as NAME=VALUE"));
         }
@@ -112,9 +111,7 @@ fn fatal_error(entry: &Entry) -> Option<(usize, &'static str)> {
     };
     let text = &assignment.value.text;
     let has_several_lines = text.trim_end().contains('\n');
-    let why = if text.contains('\0') {
-        ZERO_BYTE
-    } else if assignment.value.is_unclosed && (has_several_lines || assignment.name != PASSWORD) {
+    let why = if assignment.value.is_unclosed && (has_several_lines || assignment.name != PASSWORD) {
         "a quotation mark is not closed: add the second one"
     } else if has_setting(if has_several_lines { text } else { without_remark(text) })
         || text.contains(&format!("{PASSWORD}="))
@@ -125,8 +122,6 @@ fn fatal_error(entry: &Entry) -> Option<(usize, &'static str)> {
     };
     Some((assignment.line, why))
 }
-
-const ZERO_BYTE: &str = "there is a zero byte: save the whole file as UTF-8";
 
 /// Returns whether a text has `WEFT_NAME=` in it.
 fn has_setting(text: &str) -> bool {
@@ -201,7 +196,6 @@ mod tests {
             "WEFT_NICKNAME=a WEFT_PASSWORD=hunter2",
             "Environment=WEFT_PASSWORD=hunter2",
             "WEFT_PASSWORD: hunter2",
-            "WEFT_PASSWORD=hunter2\0",
         ] {
             let error = evaluate(&format!("\n{text}"), None).err().unwrap();
             assert!(error.starts_with("f:2: ") && !error.contains("hunter2"), "{error}");

@@ -41,8 +41,8 @@ pub(crate) fn apply(words: &[OsString], definition: fn() -> clap::Command) -> an
         return Ok(());
     };
     let name = path.to_string_lossy();
-    let bytes = read(&path).with_context(|| format!("cannot read {name}"))?;
-    let entries = syntax::entries(&syntax::text(&bytes), PASSWORD);
+    let text = read(&path).with_context(|| format!("cannot read {name}"))?;
+    let entries = syntax::entries(&text, PASSWORD);
     let changes = EnvChanges::of(&name, entries, &KnownVariables::of(&definition()), |name| env::var(name).ok())
         .map_err(anyhow::Error::msg)?;
 
@@ -87,14 +87,14 @@ fn env_file_and_arguments(words: &[OsString]) -> Option<(PathBuf, &[OsString])> 
 
 /// Returns whether the service's file has anything but comments.
 pub(crate) fn has_entries() -> anyhow::Result<bool> {
-    let bytes = read(Path::new(DEFAULT_ENV_FILE)).with_context(|| format!("cannot read {DEFAULT_ENV_FILE}"))?;
-    Ok(!syntax::entries(&syntax::text(&bytes), PASSWORD).is_empty())
+    let text = read(Path::new(DEFAULT_ENV_FILE)).with_context(|| format!("cannot read {DEFAULT_ENV_FILE}"))?;
+    Ok(!syntax::entries(&text, PASSWORD).is_empty())
 }
 
 /// Reads the environment file. A missing file is treated as empty, but a dangling symlink is an error: settings are lost.
-fn read(path: &Path) -> std::io::Result<Vec<u8>> {
-    match files::read(path, files::MAX_SETTINGS_FILE_SIZE) {
-        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(Vec::new()),
+fn read(path: &Path) -> std::io::Result<String> {
+    match files::read_text(path, files::MAX_SETTINGS_FILE_SIZE) {
+        Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(String::new()),
         read => read,
     }
 }

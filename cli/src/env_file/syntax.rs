@@ -1,9 +1,9 @@
 //! The syntax of a file of variables.
 //!
 //! Whatever systemd's `EnvironmentFile` reads has the same value here, as systemd.exec(5) describes it. Beyond that,
-//! `export`, a comment behind quotes and the encodings of other editors are understood.
+//! `export`, a comment behind quotes and the line ends of other systems are understood.
 
-use weft_api::values::{decoded, trimmed};
+use weft_api::values::trimmed;
 
 /// A line that is neither empty nor a comment, with the lines that continue it.
 #[derive(PartialEq, Eq)]
@@ -49,21 +49,11 @@ pub(super) enum Oddity {
     Substitution,
 }
 
-/// Decodes a file, with `\n` for each line end.
-pub(super) fn text(bytes: &[u8]) -> String {
-    let text = if bytes.contains(&0) {
-        decoded(bytes)
-    } else {
-        // One line in Latin-1 must not change how the password in another is read.
-        bytes.split_inclusive(|byte| *byte == b'\n').map(decoded).collect()
-    };
-    text.replace("\r\n", "\n").replace('\r', "\n")
-}
-
 /// Parses a file into entries. The variable named `verbatim` keeps a comment after its quotes in its value, as it does with systemd.
 pub(super) fn entries(text: &str, verbatim: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
-    let mut rest = text;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut rest = text.as_str();
     let mut line = 1;
     while !rest.is_empty() {
         let begin = rest;
@@ -228,7 +218,7 @@ mod tests {
     use super::*;
 
     fn assignments(bytes: &[u8]) -> Vec<(usize, String, String)> {
-        entries(&text(bytes), "P")
+        entries(&weft_api::values::decoded(bytes).unwrap(), "P")
             .into_iter()
             .map(|entry| match entry {
                 Entry::Assignment(found) => (found.line, found.name, found.value.text),
@@ -264,8 +254,6 @@ mod tests {
         let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
         for bytes in [
             plain.as_bytes().to_vec(),
-            plain.chars().map(|c| c as u8).collect(),
-            [b"# \xe4", plain.as_bytes()].concat(),
             windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             windows.into_bytes(),

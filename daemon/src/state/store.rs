@@ -275,14 +275,11 @@ fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed("read", &file)(source)),
     };
-    // An editor may have saved the file as UTF-16 or with a BOM. Accepting a code page too would hide damage.
-    if !bytes.contains(&0) && std::str::from_utf8(&bytes).is_err() {
-        return Err(damaged(path, "it is not text"));
-    }
+    let text = decoded(&bytes).map_err(|_| damaged(path, "it is not text"))?;
     if is_planted(dir) {
         return Err(damaged(path, "another user of this host put it there"));
     }
-    Ok(Some(decoded(&bytes)))
+    Ok(Some(text))
 }
 
 /// Returns whether another user may have planted the state: in a world-writable directory such as `/tmp`, it must be

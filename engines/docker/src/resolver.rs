@@ -8,7 +8,7 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use serde_json::Value;
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_attach::docker_client::Docker;
 use weft_linux::net::resolv_conf::name_servers;
 
@@ -41,7 +41,7 @@ fn read_start(path: &Path) -> Option<String> {
     let mut bytes = Vec::new();
     let file = File::options().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path).ok()?;
     file.take(MAX_RESOLV_CONF_READ).read_to_end(&mut bytes).ok()?;
-    Some(decoded(&bytes))
+    Some(decoded_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -3,49 +3,34 @@
 //! A value may come from a file saved on Windows, from a variable that holds such a file, or from a list with unusual
 //! separators. Every setting is read through these functions, so that all behave alike.
 
+use std::borrow::Cow;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Decodes a file saved as UTF-8, UTF-16, or Windows' Western code page.
-pub fn decoded(bytes: &[u8]) -> String {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
-        [0, first, ..] if *first != 0 => decode_utf16(bytes, u16::from_be_bytes),
-        _ => decode_8_bit(bytes),
-    }
-}
+use encoding_rs::UTF_8;
 
-/// Decodes an environment variable, which may hold a UTF-16 file with its zero bytes stripped by the shell. Returns
-/// `None` if the original text cannot be recovered.
-pub fn decoded_variable(bytes: &[u8]) -> Option<String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] => {
-            if rest.is_ascii() {
-                Some(decode_8_bit(rest))
-            } else {
-                None
-            }
+/// Decodes a file as UTF-8, or as UTF-16 if its byte order mark says so.
+///
+/// # Errors
+/// The bytes are in another encoding. UTF-16 without its mark is often valid UTF-8, so a zero byte is refused too.
+pub fn decoded(bytes: &[u8]) -> io::Result<String> {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let (mark, cause) = if is_malformed {
+        (char::REPLACEMENT_CHARACTER, format!("is not {}", encoding.name()))
+    } else {
+        ('\0', "has a zero byte".to_owned())
+    };
+    match text.lines().position(|line| line.contains(mark)) {
+        None => Ok(text.into_owned()),
+        Some(index) => {
+            Err(io::Error::new(ErrorKind::InvalidData, format!("line {} {cause}: save the file as UTF-8", index + 1)))
         }
-        _ => Some(decode_8_bit(bytes)),
     }
 }
 
-/// Decodes UTF-8, or Windows-1252 if the bytes are not valid UTF-8.
-fn decode_8_bit(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned(),
-        Err(_) => bytes.iter().copied().map(decode_windows_1252).collect(),
-    }
-}
-
-fn decode_windows_1252(byte: u8) -> char {
-    byte.checked_sub(0x80).and_then(|index| WINDOWS_1252.chars().nth(index.into())).unwrap_or_else(|| char::from(byte))
-}
-
-fn decode_utf16(bytes: &[u8], read_unit: fn([u8; 2]) -> u16) -> String {
-    let units = bytes.as_chunks::<2>().0.iter().copied().map(read_unit);
-    char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+/// Decodes a file in which only ASCII has a meaning, such as a `resolv.conf`. What does not decode is replaced.
+pub fn decoded_lossy(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
 /// Strips stray surrounding characters: blanks, line ends, a byte order mark.
@@ -159,8 +144,6 @@ fn is_padding(c: char) -> bool {
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// An invisible character that values copied from a web page often contain.
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
-/// The Windows-1252 characters for bytes 0x80 to 0x9f; the other bytes match Unicode.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 #[cfg(test)]
 mod tests {
@@ -175,32 +158,28 @@ mod tests {
     #[test]
     fn every_supported_encoding_decodes_to_the_same_text() {
         let text = "Käse-7€\r\n";
-        let western = b"K\xe4se-7\x80\r\n".to_vec();
         for saved in [
             text.as_bytes().to_vec(),
             format!("\u{feff}{text}").into_bytes(),
             utf16(&format!("\u{feff}{text}"), u16::to_le_bytes),
             utf16(&format!("\u{feff}{text}"), u16::to_be_bytes),
-            utf16(text, u16::to_le_bytes),
-            utf16(text, u16::to_be_bytes),
-            western,
         ] {
-            assert_eq!(secret(&decoded(&saved)), "Käse-7€", "{saved:?}");
+            assert_eq!(decoded(&saved).unwrap(), text, "{saved:?}");
         }
     }
 
-    /// Decodes a variable that a shell has filled from a UTF-16 file with this text.
-    fn through_shell(text: &str) -> Option<String> {
-        let mut saved = utf16(&format!("\u{feff}{text}"), u16::to_le_bytes);
-        saved.retain(|byte| *byte != 0);
-        decoded_variable(&saved)
-    }
-
     #[test]
-    fn utf16_without_zero_bytes_is_recovered_only_if_it_is_ascii() {
-        assert_eq!(through_shell("s3cret\r").as_deref().map(secret), Some("s3cret"));
-        assert_eq!(through_shell("pässword"), None);
-        assert_eq!(decoded_variable("ä".as_bytes()).as_deref(), Some("ä"));
+    fn other_encodings_are_refused_with_the_line_and_the_remedy() {
+        let utf32 = "\u{feff}a".chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
+        for (saved, cause) in [
+            (b"# cheese\nK\xe4se-7\x80\r\n".to_vec(), "line 2 is not UTF-8"),
+            (utf16("secret", u16::to_le_bytes), "line 1 has a zero byte"),
+            (utf16("secret", u16::to_be_bytes), "line 1 has a zero byte"),
+            (utf32, "line 1 has a zero byte"),
+            (b"\xff\xfea\0b".to_vec(), "line 1 is not UTF-16LE"),
+        ] {
+            assert_eq!(decoded(&saved).unwrap_err().to_string(), format!("{cause}: save the file as UTF-8"));
+        }
     }
 
     #[test]
@@ -253,8 +232,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_arbitrary_bytes_never_panics(bytes: Vec<u8>) {
-            let _ = secret(&decoded(&bytes));
-            let _ = decoded_variable(&bytes);
+            let _ = secret(&decoded(&bytes).unwrap_or_default());
         }
     }
 

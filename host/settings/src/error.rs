@@ -24,9 +24,9 @@ pub enum SettingsError {
     /// A setting that takes one value was given several. The string names the flag, variable or key.
     #[error("the argument '{0}' cannot be used multiple times")]
     Repeated(String),
-    /// A value is UTF-16 text from which a shell has removed the zero bytes. The string names the flag or variable.
-    #[error("{0} holds UTF-16 text that a shell has truncated: save the file as UTF-8")]
-    Truncated(String),
+    /// A value is in another encoding than UTF-8. The string names the flag or variable.
+    #[error("{0} is not UTF-8: save the file that it comes from as UTF-8")]
+    NotUtf8(String),
     /// `--kubernetes-range` was given without `--kubernetes`.
     #[error("--kubernetes-range needs --kubernetes")]
     RangeWithoutKubernetes,

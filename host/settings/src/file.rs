@@ -59,9 +59,9 @@ impl ConfigFile {
     }
 
     fn open(path: &Path) -> anyhow::Result<Self> {
-        let bytes = files::read(path, files::MAX_SETTINGS_FILE_SIZE)
+        let text = files::read_text(path, files::MAX_SETTINGS_FILE_SIZE)
             .with_context(|| format!("cannot read {}", path.display()))?;
-        Self::parse(path, &weft_api::values::decoded(&bytes))
+        Self::parse(path, &text)
     }
 
     /// Parses the text of the file with this path.

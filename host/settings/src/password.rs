@@ -11,13 +11,13 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 /// Reads the password from the first line of a file that is not blank.
 ///
 /// # Errors
-/// The file cannot be read, or holds no password.
+/// The file cannot be read, is not text, or holds no password.
 pub fn read_password(path: &Path) -> anyhow::Result<Password> {
     let file = path.display();
-    let bytes = files::read(path, files::MAX_SETTINGS_FILE_SIZE)
+    let text = files::read(path, files::MAX_SETTINGS_FILE_SIZE)
+        .and_then(|bytes| decoded(&Zeroizing::new(bytes)))
         .map(Zeroizing::new)
         .with_context(|| format!("cannot read the password file {file}"))?;
-    let text = Zeroizing::new(decoded(&bytes));
     let password = Password::from(text.as_str());
     ensure!(!password.0.is_empty(), "the password file {file} is empty");
     Ok(password)

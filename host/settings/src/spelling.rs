@@ -1,27 +1,24 @@
 //! Strips from a value what shells, editors and files of variables leave around it.
 
 use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
 
-use weft_api::values::{decoded_variable, listed, secret, unquoted, without_remark};
+use weft_api::values::{listed, secret, unquoted, without_remark};
 
 use crate::definition::Syntax;
 
 /// Strips from `raw` what its syntax does not keep, and splits it if it is a list. Empty values are dropped, so a blank
 /// `raw` gives an empty list.
 ///
-/// Returns `None` if `raw` is UTF-16 text that a shell has truncated.
+/// Returns `None` if `raw` is neither UTF-8 nor a path.
 pub fn clean(raw: &OsStr, syntax: Syntax, is_list: bool) -> Option<Vec<OsString>> {
-    let text = match raw.to_str() {
-        Some(text) => text.to_owned(),
-        None if syntax == Syntax::Path => return Some(vec![raw.to_owned()]),
-        None => decoded_variable(raw.as_bytes())?,
+    let Some(text) = raw.to_str() else {
+        return (syntax == Syntax::Path).then(|| vec![raw.to_owned()]);
     };
     let values = match syntax {
-        Syntax::Secret => vec![secret(&text)],
-        Syntax::Text => vec![text.as_str()],
-        Syntax::Name | Syntax::Path => split(&text, is_list),
-        Syntax::Switch | Syntax::Plain | Syntax::Keyword(_) => split(without_remark(&text), is_list),
+        Syntax::Secret => vec![secret(text)],
+        Syntax::Text => vec![text],
+        Syntax::Name | Syntax::Path => split(text, is_list),
+        Syntax::Switch | Syntax::Plain | Syntax::Keyword(_) => split(without_remark(text), is_list),
     };
     Some(values.into_iter().filter(|value| !value.is_empty()).map(OsString::from).collect())
 }

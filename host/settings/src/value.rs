@@ -91,7 +91,7 @@ impl Value {
         let mut value = Self { definition, source, items: Vec::new() };
         for raw in raw {
             let items = spelling::clean(raw, definition.syntax, definition.arity == Arity::List)
-                .ok_or_else(|| SettingsError::Truncated(value.place()))?;
+                .ok_or_else(|| SettingsError::NotUtf8(value.place()))?;
             if items.is_empty() && definition.keeps_empty {
                 value.items.push(OsString::new());
             }

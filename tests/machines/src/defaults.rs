@@ -26,7 +26,7 @@ const CASES: &[(&str, &str, Outcome)] = &[
     (
         "a Latin-1 letter",
         r"printf 'WEFT_NICKNAME=K\344se\nWEFT_PASSWORD=%s\nWEFT_ARGS=h2\n' $P",
-        Outcome::Runs("weft status targets | grep -x h2; weft status | grep Käse"),
+        Outcome::Refused("cannot read /etc/default/weft: line 1 is not UTF-8"),
     ),
     ("a misspelt name", "echo WEFT_PASSWD=$P", Outcome::Refused("/etc/default/weft:1: ")),
     ("an unquoted backslash", r"printf '\nWEFT_PASSWORD=%s\\x\n' $P", Outcome::Refused("/etc/default/weft:2: ")),

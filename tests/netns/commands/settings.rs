@@ -143,7 +143,7 @@ fn an_environment_file_supplies_the_password_and_its_errors_name_the_line() {
 
     lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
     let expected = passwords(&lab);
-    let text = r"\357\273\277export WEFT_PASSWORD=hunter2-hunter2\r\nWEFT_NICKNAME=K\344se\r\nWEFT_ARGS='h2 h3' # others\nWEFT_MTUU=1";
+    let text = r"\357\273\277export WEFT_PASSWORD=hunter2-hunter2\r\nWEFT_NICKNAME=Käse\r\nWEFT_ARGS='h2 h3' # others\nWEFT_MTUU=1";
     launch_with_variables(&lab, text).success();
     assert_eq!(passwords(&lab), expected);
     let report = lab.report("host1");

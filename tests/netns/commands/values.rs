@@ -64,11 +64,13 @@ fn a_password_is_the_same_whatever_its_files_encoding_and_line_ending() {
     let file = file.to_str().unwrap();
     let clean = format!("WEFT_PASSWORD={text}");
     lab.ok("host1", &["env", &clean, "weft", "launch"]);
-    for saved in [format!("{text}\r\n").into_bytes(), format!("\u{feff}{text} \n").into_bytes(), wide] {
+    for saved in [format!("{text}\r\n").into_bytes(), format!("\u{feff}{text} \n").into_bytes(), wide.clone()] {
         fs::write(file, &saved).unwrap();
         let by_variable = format!("WEFT_PASSWORD=$(cat {file}) weft launch host1");
         let by_file = format!("weft launch --password-file {file} host1");
-        for launch in [by_variable, by_file] {
+        // A shell drops the zero bytes of UTF-16.
+        let launches = if saved == wide { vec![by_file] } else { vec![by_variable, by_file] };
+        for launch in launches {
             lab.ok("host2", &["bash", "-c", &launch]);
             eventually(&format!("{launch} of {saved:?}"), PROPAGATION_TIMEOUT, || {
                 let report = lab.report("host2");
@@ -77,6 +79,24 @@ fn a_password_is_the_same_whatever_its_files_encoding_and_line_ending() {
             });
             lab.ok("host2", &["weft", "stop"]);
         }
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_password_that_does_not_decode_is_refused() {
+    let lab = Lab::bare("encodings", 1, 0);
+    for (saved, launch, cause) in [
+        (r"K\344se-8kq0Zp-7Tr", "weft launch --password-file /run/saved", "line 1 is not UTF-8"),
+        (r"X\0a\0k\0q\0Z\0p\0", "weft launch --password-file /run/saved", "line 1 has a zero byte"),
+        (r"K\344se-8kq0Zp-7Tr", "WEFT_PASSWORD=$(cat /run/saved) weft launch", "WEFT_PASSWORD is not UTF-8"),
+        (r"\nWEFT_PASSWORD=K\344se-8kq0Zp-7Tr", "weft launch --env-file=/run/saved", "line 2 is not UTF-8"),
+        (r"password = \042K\344se-8kq0Zp-7Tr\042", "WEFT_CONFIG=/run/saved weft launch", "line 1 is not UTF-8"),
+    ] {
+        let outcome = lab.exec("host1", &["sh", "-c", &format!("printf '{saved}' >/run/saved; {launch}")]);
+        assert!(matches!(outcome.code, Some(1 | 2)), "{launch}: {outcome:?}");
+        assert!(outcome.stderr.contains(cause) && outcome.stderr.contains("as UTF-8"), "{launch}: {outcome:?}");
+        assert!(!outcome.stderr.contains("8kq0Zp"), "{launch}: {outcome:?}");
     }
 }
 

@@ -97,15 +97,11 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<Document>> {
         "{name} is longer than {} MiB: split it into several files",
         MAX_POLICY_FILE_SIZE >> 20
     );
-    parse(&name, &decoded(&bytes))
+    parse(&name, &decoded(&bytes).with_context(|| format!("cannot read {name}"))?)
 }
 
 /// Parses the documents in `text`, which was read from `file`.
 pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
-    // The parser would take a zero byte for the end of the file.
-    if let Some(index) = text.lines().position(|line| line.contains('\0')) {
-        bail!("{file}:{}: there is a zero byte: remove it", index + 1);
-    }
     let mut all = Vec::new();
     let mut source = Source { file, offset: 0 };
     let mut budget = Budget::of(text).map_err(|excess| anyhow!("{file}: {excess}"))?;
@@ -269,7 +265,6 @@ mod tests {
             ("a: 1\n1: 2", "p.yaml:2: a key is not a string"),
             ("a: 1\r\nb: 2\r\na: 3", "p.yaml:3: not valid YAML: duplicated key"),
             ("{}\n{\n\"a\": 1,\n\"a\": 2}", "p.yaml:4: not valid YAML: duplicated key"),
-            ("a: 1\n\0\nb: 2", "p.yaml:2: there is a zero byte"),
             ("kind: List\nitems: []\nspec: {}", "p.yaml:3: a list has no field `spec`"),
         ] {
             let error = values(text).unwrap_err().to_string();

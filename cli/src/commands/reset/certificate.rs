@@ -8,7 +8,7 @@ use serde_json::Value;
 use weft_api::Client;
 use weft_api::roster::{HostRole, ListedHost};
 use weft_api::trust::NetworkKey;
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_linux::system::files;
 use weft_trust::{Certificate, Role};
 
@@ -120,8 +120,8 @@ fn keep_key(state_dir: &Path, key: &str) -> anyhow::Result<String> {
 
 /// Reads the section `trust` of a state file, so that an invalid value in another section does not hide it.
 fn read_trust(state: &Path) -> Option<Value> {
-    let text = decoded(&files::read(state, files::MAX_RECORDS_FILE_SIZE).ok()?);
-    serde_json::from_str::<Value>(&text).ok()?.get_mut("trust").map(Value::take)
+    let bytes = files::read(state, files::MAX_RECORDS_FILE_SIZE).ok()?;
+    serde_json::from_str::<Value>(&decoded_lossy(&bytes)).ok()?.get_mut("trust").map(Value::take)
 }
 
 /// Returns the network key in a state's `trust` section, as `weft admin export` prints it.

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use serde_json::Value;
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_linux::system::files;
 
 /// Returns whether this file exists and is not a weft state file. A damaged file is taken for weft's if it contains the
@@ -17,7 +17,7 @@ pub(super) fn is_foreign(path: &Path) -> bool {
     if bytes.iter().all(|byte| matches!(byte, 0 | b' ' | b'\n')) {
         return false;
     }
-    let text = decoded(&bytes);
+    let text = decoded_lossy(&bytes);
     match serde_json::from_str::<Value>(&text) {
         Ok(value) => !(value["format"].is_u64() && value["secret"].is_string()),
         Err(_) => !text.contains("\"format\""),

@@ -41,9 +41,7 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
         }
         _ => bail!("the editor ended with an error, so the state stays as it was"),
     }
-    let bytes =
-        files::read(&file, files::MAX_RECORDS_FILE_SIZE).with_context(|| format!("cannot read {}", file.display()))?;
-    Ok(weft_api::values::decoded(&bytes))
+    files::read_text(&file, files::MAX_RECORDS_FILE_SIZE).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Asks a yes-or-no question. An empty answer means `default`; if the input has ended, the answer is no.

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use weft_api::values::decoded;
 use weft_linux::system::files::remove_if_present;
 
 /// Changes of files that can be taken back together.
@@ -49,6 +50,12 @@ impl Edit {
         self.before.entry(path.to_owned()).or_insert(before);
         replace(path, bytes)
     }
+}
+
+/// Reads a text file; `None` if it does not exist.
+pub(super) fn read_text(path: impl AsRef<Path>) -> anyhow::Result<Option<String>> {
+    let text = read(&path)?.map(|bytes| decoded(&bytes));
+    text.transpose().with_context(|| format!("cannot read {}", path.as_ref().display()))
 }
 
 /// Reads a file; `None` if it does not exist.

@@ -17,7 +17,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
-use weft_api::values::decoded;
 
 use super::files::{self, Edit};
 use crate::config::{NONE, SERVICES_SELECTOR};
@@ -55,7 +54,7 @@ pub(super) enum Form {
 impl Form {
     /// Returns the form of the project in the working directory; `None` if it is not set up.
     pub(super) fn find() -> anyhow::Result<Option<Self>> {
-        match files::read(FILE)?.map(|bytes| decoded(&bytes)) {
+        match files::read_text(FILE)? {
             None => Ok(None),
             Some(text) if text.contains(HEADING) => Ok(Some(Self::SingleFile)),
             Some(text) if text.contains(FOLDER_HEADING) => Ok(Some(Self::Folder)),

@@ -8,7 +8,7 @@ use std::{env, fs};
 
 use anyhow::Context;
 use weft_api::compose::OVERRIDE_FILES;
-use weft_api::values::{decoded, unquoted, without_remark};
+use weft_api::values::{unquoted, without_remark};
 
 use super::files::{self, Edit};
 use super::folder::{FILE, Form, INCLUDE};
@@ -39,7 +39,7 @@ pub(super) struct Hook {
 impl Hook {
     /// Returns the hook for the project in the working directory.
     pub(super) fn find() -> anyhow::Result<Self> {
-        let variables = decoded(&files::read(VARIABLES)?.unwrap_or_default());
+        let variables = files::read_text(VARIABLES)?.unwrap_or_default();
         if let Some(list) = variables.lines().find_map(listed_files) {
             let first = Path::new(list.split([':', ';', ',']).next().unwrap_or_default());
             let project_directory = first.parent().unwrap_or(first).to_owned();

@@ -18,7 +18,6 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use weft_api::compose::{PLACEMENT_FILE, Placement};
 use weft_api::routes::DEFAULT_SOCKET;
-use weft_api::values::decoded;
 use weft_docker::compose_folder::{ComposeFolder, DOCKER_FOLDER, HOMES_FOLDER, HOST_VARIABLE, variable_of};
 
 use super::additions;
@@ -31,15 +30,14 @@ use crate::config::{NONE, SERVICES_SELECTOR};
 
 /// Reads the recorded placement, which is empty if there is none.
 pub(super) fn read(folder: &Folder) -> anyhow::Result<Placement> {
-    let Some(bytes) = files::read(record(folder))? else {
+    let Some(text) = files::read_text(record(folder))? else {
         ensure!(
             !folder.path().join("_hosts").exists(),
             "{PLACEMENT_FILE} is missing: restore it, or remove the folder `_hosts` beside it and place all services again"
         );
         return Ok(Placement::default());
     };
-    serde_json::from_str(decoded(&bytes).trim_start_matches('\u{feff}'))
-        .with_context(|| format!("{PLACEMENT_FILE} is damaged: correct it, or restore it"))
+    serde_json::from_str(&text).with_context(|| format!("{PLACEMENT_FILE} is damaged: correct it, or restore it"))
 }
 
 /// Replaces the files, and fails unless Compose then runs on each host only what the plan says.

@@ -8,7 +8,6 @@ use std::path::Path;
 use anyhow::Context;
 use saphyr::{LoadableYamlNode, Yaml};
 use weft_api::Cidr;
-use weft_api::values::decoded;
 use weft_docker::driver::{BRIDGE_IPAM, FIXED_OPTION, MTU_OPTION, PROJECT_OPTION};
 use weft_rules::nft::Ip;
 use weft_wire::NetworkKey;
@@ -133,7 +132,7 @@ pub(super) fn has_any_on_driver(path: &Path) -> anyhow::Result<bool> {
 }
 
 fn read_with<T>(path: &Path, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let text = decoded(&files::read(path)?.unwrap_or_default());
+    let text = files::read_text(path)?.unwrap_or_default();
     parse(&text).with_context(|| format!("{} is damaged: remove it", path.display()))
 }
 

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_linux::system::files;
 
 use super::bundle::Bundle;
@@ -50,7 +50,7 @@ pub(crate) fn rewrite(path: &Path, change: impl FnOnce(&str) -> Option<String>) 
 
     // The size is limited because the container can write to the file.
     let text = files::read_from(&mut file, MAX_FILE_SIZE)?;
-    if let Some(new_text) = change(&decoded(&text)) {
+    if let Some(new_text) = change(&decoded_lossy(&text)) {
         // Truncate last, so that a running container never sees an empty file.
         file.rewind()?;
         file.write_all(new_text.as_bytes())?;

@@ -6,13 +6,13 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_linux::net::resolv_conf::{name_servers, options, search_domains};
 use weft_linux::system::files;
 
-/// Reads a `resolv.conf` in any encoding. Returns an empty text if the file cannot be read.
+/// Reads a `resolv.conf`, whose comments may have any encoding. Returns an empty text if the file cannot be read.
 pub(crate) fn read(path: &Path) -> String {
-    decoded(&files::read(path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default())
+    decoded_lossy(&files::read(path, files::MAX_SETTINGS_FILE_SIZE).unwrap_or_default()).into_owned()
 }
 
 /// Returns a `resolv.conf` with weft's resolver as the only server, or `None` if no change is needed. weft's domain is

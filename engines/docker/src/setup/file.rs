@@ -96,22 +96,10 @@ impl File {
 /// Reads a file in the encoding that its byte order mark names, as dockerd does since version 23. Returns `None` if
 /// there is no file. weft writes it back in UTF-8, which all versions read.
 fn read(path: &Path) -> io::Result<Option<String>> {
-    let bytes = match files::read(path, files::MAX_SETTINGS_FILE_SIZE) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        read => read?,
-    };
-    let text = match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        all => String::from_utf8(all.to_vec()).ok(),
-    };
-    text.ok_or_else(|| io::Error::other("it is not UTF-8: save it in that encoding")).map(Some)
-}
-
-fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let units: Vec<u16> = bytes.as_chunks::<2>().0.iter().copied().map(to_unit).collect();
-    String::from_utf16(&units).ok()
+    match files::read_text(path, files::MAX_SETTINGS_FILE_SIZE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
 }
 
 /// Returns the settings in a `daemon.json`, for callers that only read them. Returns null if the file is missing or

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use weft_api::compose::{HOOK_COMMENT, OVERRIDE_FILES, PLACEMENT_FILE, Placement, checksum};
-use weft_api::values::decoded;
+use weft_api::values::decoded_lossy;
 use weft_attach::docker_client::Docker;
 use weft_attach::docker_client::compose::Replica;
 use weft_linux::system::files;
@@ -38,12 +38,12 @@ impl Checkout {
         });
         let mut hooked = OVERRIDE_FILES.iter().chain(&[".env"]).filter_map(|name| host.read(&folder.join(name)));
         let recorded = host.read(&folder.join(PLACEMENT_FILE));
-        let placement = recorded.as_ref().and_then(|text| serde_json::from_str::<Placement>(&decoded(text)).ok());
+        let placement = recorded.as_ref().and_then(|text| serde_json::from_str::<Placement>(&decoded_lossy(text)).ok());
         let places_any = placement.as_ref().is_none_or(|all| !all.hosts().is_empty());
         Some(Self {
             folder: folder.clone(),
             set_up_at,
-            has_hook: hooked.any(|text| decoded(&text).contains(HOOK_COMMENT)),
+            has_hook: hooked.any(|text| decoded_lossy(&text).contains(HOOK_COMMENT)),
             placement: placement.unwrap_or_default(),
             file_checksum: host.read(file).as_deref().map(checksum),
             placement_checksum: if places_any { recorded.as_deref().map(checksum) } else { None },

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use weft_api::values::decoded;
 
 /// The size limit of a file with settings, a password, a key or certificates, in bytes.
 pub const MAX_SETTINGS_FILE_SIZE: u64 = 1 << 20;
@@ -17,6 +18,11 @@ pub const MAX_RECORDS_FILE_SIZE: u64 = 128 << 20;
 /// Reads a whole file of at most `limit` bytes. The file may be a pipe, or a device that never ends.
 pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
     read_from(File::open(path)?, limit)
+}
+
+/// Reads a whole text file of at most `limit` bytes, and [decodes](decoded) it.
+pub fn read_text(path: impl AsRef<Path>, limit: u64) -> io::Result<String> {
+    decoded(&read(path, limit)?)
 }
 
 /// Reads an input to its end, or fails with [`io::ErrorKind::FileTooLarge`] if it has more than `limit` bytes. The
