@@ -3,6 +3,7 @@
 mod yaml;
 
 use std::path::{Path, PathBuf};
+use std::slice;
 
 use anyhow::{Context, ensure};
 use clap::Args;
@@ -10,7 +11,7 @@ use serde_json::json;
 use weft_api::manifest::{AppliedManifests, ApplyManifests, Difference};
 use weft_rules::manifest::Manifest;
 use weft_terminal::caller::{Caller, CommandResult, is_interactive};
-use weft_terminal::output::{count, joined, lines};
+use weft_terminal::output::{count, lines};
 
 use super::missed::MissedHosts;
 use super::policy::documents::{self, Document};
@@ -47,9 +48,9 @@ pub struct ExportArgs;
 pub(super) async fn export(caller: &mut Caller) -> CommandResult {
     let manifests = caller.client.escaping(false).manifests().await?;
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": manifests });
-    caller.show(&list, |_| {
-        if manifests.is_empty() { yaml::document(&list) } else { joined(manifests.iter().map(yaml::document), "---\n") }
-    })
+    let documents = if manifests.is_empty() { slice::from_ref(&list) } else { &manifests };
+    let documents = documents.iter().map(yaml::document).collect::<anyhow::Result<Vec<_>>>()?;
+    caller.show(&list, |_| documents.join("---\n"))
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &ApplyArgs) -> CommandResult {

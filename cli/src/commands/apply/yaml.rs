@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use weft_terminal::output::lines;
 
-/// The words that some version of YAML does not read as strings.
-const KEYWORDS: [&str; 12] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "infinity"];
-
-pub(super) fn document(value: &Value) -> String {
-    lines(block(value))
+/// Formats a document. Strings that any version of YAML reads as another type are quoted.
+pub(super) fn document(value: &Value) -> anyhow::Result<String> {
+    let options = serde_saphyr::ser_options! { compact_list_indent: false, prefer_block_scalars: false };
+    Ok(serde_saphyr::to_string_with_options(value, options)?)
 }
 
 /// Returns a line for each field below `path` that differs.
@@ -24,43 +22,6 @@ pub(super) fn differences(path: &str, before: &Value, after: &Value) -> Vec<Stri
     }
 }
 
-fn block(value: &Value) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (key, value) in value.as_object().into_iter().flatten() {
-        match inline(value) {
-            Some(text) => lines.push(format!("{}: {text}", string(key))),
-            None => {
-                lines.push(format!("{}:", string(key)));
-                lines.extend(block(value).iter().map(|line| format!("  {line}")));
-            }
-        }
-    }
-    for item in value.as_array().into_iter().flatten() {
-        let own = inline(item).map_or_else(|| block(item), |text| vec![text]);
-        lines.extend(
-            own.iter().enumerate().map(|(index, line)| format!("{} {line}", if index == 0 { '-' } else { ' ' })),
-        );
-    }
-    lines
-}
-
-/// Formats a value that has no parts.
-fn inline(value: &Value) -> Option<String> {
-    match value {
-        Value::String(text) => Some(string(text)),
-        Value::Array(items) => items.is_empty().then(|| value.to_string()),
-        Value::Object(fields) => fields.is_empty().then(|| value.to_string()),
-        Value::Null | Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-    }
-}
-
-fn string(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
-        && !KEYWORDS.contains(&text.to_lowercase().as_str());
-    if is_plain { text.to_owned() } else { Value::from(text).to_string() }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -72,6 +33,13 @@ mod tests {
     fn what_is_written_reads_as_the_same() {
         let texts = ["", "No", "null", "1e3", "80:80", "a: b", "a #b", "two\nlines", "*x", "---", "ü\"\\"];
         let value = json!({ "texts": texts, "7": [{ "a": {}, "b": [[1, true], []] }, {}] });
-        assert_eq!(parse("file", &document(&value)).unwrap()[0].value, value);
+        assert_eq!(parse("file", &document(&value).unwrap()).unwrap()[0].value, value);
+    }
+
+    #[test]
+    fn what_yaml_1_1_reads_as_another_type_is_quoted() {
+        for text in ["no", "On", "y", "22:22", "010", "1_000", "2026-01-01"] {
+            assert_ne!(document(&json!([text])).unwrap(), format!("- {text}\n"));
+        }
     }
 }

@@ -1,6 +1,5 @@
 //! `weft policy`: who may talk to whom.
 
-mod budget;
 pub(crate) mod documents;
 pub(super) mod manifests;
 

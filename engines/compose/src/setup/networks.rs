@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use anyhow::Context;
-use saphyr::{LoadableYamlNode, Yaml};
+use serde_json::{Map, Value};
 use weft_api::Cidr;
 use weft_docker::driver::{BRIDGE_IPAM, FIXED_OPTION, MTU_OPTION, PROJECT_OPTION};
 use weft_rules::nft::Ip;
@@ -82,10 +82,9 @@ impl Networks {
 }
 
 impl Definition {
-    fn parse(node: &Yaml<'_>) -> Self {
-        let pools = node.as_mapping_get("ipam").and_then(|ipam| ipam.as_mapping_get("config")?.as_vec());
-        let subnets =
-            pools.into_iter().flatten().filter_map(|pool| pool.as_mapping_get("subnet")?.as_str()?.parse().ok());
+    fn parse(node: &Value) -> Self {
+        let pools = node["ipam"]["config"].as_array();
+        let subnets = pools.into_iter().flatten().filter_map(|pool| pool["subnet"].as_str()?.parse().ok());
         Self {
             mtu: option(node, MTU_OPTION).and_then(|mtu| mtu.parse().ok()),
             fixed: parse_addresses(option(node, FIXED_OPTION).unwrap_or_default()).collect(),
@@ -128,7 +127,7 @@ impl fmt::Display for Networks {
 
 /// Returns whether a file of weft's exists, and puts a network on weft's network driver.
 pub(super) fn has_any_on_driver(path: &Path) -> anyhow::Result<bool> {
-    read_with(path, |text| Ok(entries(text)?.iter().any(|(_, node)| is_on_driver(node))))
+    read_with(path, |text| Ok(entries(text)?.values().any(is_on_driver)))
 }
 
 fn read_with<T>(path: &Path, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyhow::Result<T> {
@@ -137,14 +136,13 @@ fn read_with<T>(path: &Path, parse: impl Fn(&str) -> anyhow::Result<T>) -> anyho
 }
 
 /// Returns the networks in the text of a file, each with its name.
-fn entries(text: &str) -> anyhow::Result<Vec<(String, Yaml<'_>)>> {
-    let documents = Yaml::load_from_str(text)?;
-    let networks = documents.first().and_then(|document| document.as_mapping_get("networks")?.as_mapping());
-    let networks = networks.into_iter().flatten();
-    Ok(networks.filter_map(|(name, node)| Some((name.as_str()?.to_owned(), node.clone()))).collect())
+fn entries(text: &str) -> anyhow::Result<Map<String, Value>> {
+    let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false };
+    let documents: Vec<Value> = serde_saphyr::from_str_multiple_with_options(text, options)?;
+    Ok(documents.first().and_then(|document| document["networks"].as_object()).cloned().unwrap_or_default())
 }
 
-fn is_on_driver(network: &Yaml<'_>) -> bool {
+fn is_on_driver(network: &Value) -> bool {
     option(network, PROJECT_OPTION).is_some()
 }
 
@@ -169,8 +167,8 @@ fn complete(name: &str, network: &Network, kept: Vec<Cidr>, used: &mut Vec<Cidr>
     Ok(subnets)
 }
 
-fn option<'a>(network: &'a Yaml<'_>, name: &str) -> Option<&'a str> {
-    network.as_mapping_get("driver_opts")?.as_mapping_get(name)?.as_str()
+fn option<'a>(network: &'a Value, name: &str) -> Option<&'a str> {
+    network["driver_opts"][name].as_str()
 }
 
 fn parse_addresses(list: &str) -> impl Iterator<Item = IpAddr> {
