@@ -72,7 +72,5 @@ pub use ring::{Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, R
 pub use state::{Allocation, LoadError, SavedPool, Votes};
 pub use weft_wire::ContainerId;
 
-weft_wire::serde_as_text!(Digest, RingId);
-
 #[cfg(test)]
 mod simulation;

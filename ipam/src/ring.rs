@@ -31,6 +31,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use weft_wire::PeerName;
 
@@ -72,7 +73,7 @@ weft_wire::labelled! {
 }
 
 /// The id of a ring. Rings with different ids were created independently.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct RingId {
     /// The method by which the ring was created.
     pub kind: RingKind,

@@ -21,6 +21,7 @@ use std::str::FromStr;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use weft_wire::PeerName;
 use weft_wire::hex::{hex, unhex};
 
@@ -65,7 +66,7 @@ pub enum FormerHost {
 }
 
 /// The first 128 bits of the SHA-256 of a host's static key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
 pub struct KeyHash([u8; 16]);
 
 /// A host's statement in a handshake that it has found a key at a name: 4 bytes of the name's SHA-256, and a [`KeyHash`].
@@ -145,8 +146,6 @@ impl FromStr for KeyHash {
         bytes.map(Self).ok_or("the hash of a key has 32 hexadecimal digits")
     }
 }
-
-weft_wire::serde_as_text!(KeyHash);
 
 fn name_hash(name: &Target) -> [u8; 4] {
     sha256_prefix(name.to_string().as_bytes())

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 
 /// The size of a lab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::Args, Serialize, Deserialize)]
@@ -63,7 +64,7 @@ impl fmt::Display for Layout {
 }
 
 /// A part of a lab with its own namespaces, in which commands can run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, SerializeDisplay, DeserializeFromStr)]
 pub(crate) enum Node {
     /// The virtual LAN: its bridge and the hosts' ports, named like the hosts.
     Lan,
@@ -121,8 +122,6 @@ fn parse_number(digits: &str) -> Option<u16> {
     }
     digits.parse().ok()
 }
-
-weft_wire::serde_as_text!(Node);
 
 #[cfg(test)]
 mod tests {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use weft_wire::masked;
 
@@ -15,7 +16,7 @@ use crate::values::{listed, unquoted};
 /// An IP address and its prefix length.
 ///
 /// Invariant: the prefix is at most 32 for IPv4 and 128 for IPv6.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct Cidr {
     addr: IpAddr,
     prefix: u8,
@@ -145,8 +146,6 @@ impl FromStr for Cidr {
         Self::new(addr, prefix)
     }
 }
-
-weft_wire::serde_as_text!(Cidr);
 
 #[cfg(test)]
 mod tests {

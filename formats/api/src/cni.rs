@@ -8,6 +8,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
+
 use crate::ContainerId;
 use crate::policy::MAX_LABEL;
 use crate::service::Protocol;
@@ -72,7 +74,7 @@ impl CniSettings {
 }
 
 /// Consecutive ports of the host that lead to a container, written as `tcp/ADDRESS/8080/80/1`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, SerializeDisplay, DeserializeFromStr)]
 pub struct PortMapping {
     /// The transport protocol.
     pub protocol: Protocol,
@@ -122,8 +124,6 @@ impl PortMapping {
         pairs.take(self.count.into())
     }
 }
-
-weft_wire::serde_as_text!(PortMapping);
 
 impl FromStr for PortMapping {
     type Err = String;

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 
 /// The holder of an address or a name: a Docker container's full id, `pid-<N>-<start time>`, `netns:<path>`, or one of
 /// the two constants.
 ///
 /// Invariant: 1 to 255 bytes, no control characters, no blanks.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct ContainerId(String);
 
 impl ContainerId {
@@ -104,8 +105,6 @@ impl FromStr for ContainerId {
         Self::new(text)
     }
 }
-
-crate::serde_as_text!(ContainerId);
 
 #[cfg(test)]
 mod tests {

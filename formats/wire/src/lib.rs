@@ -39,7 +39,6 @@ mod protocol;
 pub mod relayed;
 pub mod resolution;
 mod subnet;
-mod text;
 pub mod unicast_poll;
 pub mod weave;
 

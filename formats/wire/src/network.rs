@@ -9,13 +9,14 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 
 use crate::masked;
 
 /// A network's cluster-wide identifier, printed as `default`, `name:blue`, `subnet:10.50.0.0/16` or
 /// `swarm:4xbcd1j2…`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub enum NetworkKey {
     /// The network every container joins unless told otherwise.
     Default,

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 
 use crate::MacAddr;
@@ -10,7 +11,7 @@ use crate::MacAddr;
 /// A peer's lasting identity: 48 bits from a hash of its static key, printed like a MAC.
 ///
 /// The name is used for routing and display, never for authentication: the 32-byte static key does that.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct PeerName([u8; 6]);
 
 impl PeerName {

@@ -8,12 +8,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 
 use crate::{Addr, masked};
 
 /// A pool or subnet: a first address and how many of its bits are fixed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct Subnet {
     first: Addr,
     /// The prefix length: up to 32 for IPv4, up to 128 for IPv6.

@@ -21,6 +21,7 @@ use std::str::FromStr;
 use std::time::Instant;
 
 use rand_core::Rng;
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 use weft_wire::PeerName;
 
@@ -28,7 +29,7 @@ use crate::dialling::schedule::{Dial, DialOutcome, TargetState};
 use crate::{ConnId, Reason};
 
 /// A destination to connect to: a host name or an address, with an optional port.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, SerializeDisplay, DeserializeFromStr)]
 pub struct Target {
     /// Host name, IPv4 or IPv6 address (without brackets).
     pub host: String,
@@ -82,8 +83,6 @@ impl Target {
         Some(Self { host, port })
     }
 }
-
-weft_wire::serde_as_text!(Target);
 
 impl From<SocketAddr> for Target {
     fn from(address: SocketAddr) -> Self {

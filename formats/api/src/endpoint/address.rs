@@ -8,12 +8,13 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use serde_with::{DeserializeFromStr, SerializeDisplay};
 use thiserror::Error;
 
 use crate::{Cidr, ParseCidrError};
 
 /// A request for an address: an exact address, any address of a subnet, or the default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, SerializeDisplay, DeserializeFromStr)]
 pub enum AddressSpec {
     /// Exactly this address.
     Exact(Cidr),
@@ -61,8 +62,6 @@ impl AddressSpec {
         }
     }
 }
-
-weft_wire::serde_as_text!(AddressSpec);
 
 impl FromStr for AddressSpec {
     type Err = ParseAddressError;
