@@ -206,7 +206,7 @@ pub(crate) async fn read_whole_body(body: Incoming, limit: usize) -> Result<Byte
     match timeout(RESPONSE_BODY_TIMEOUT, read_body(body, limit)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(HttpError::TooLong)) => Err(ApiError::TooLong(MAX_RESPONSE_SIZE >> 20)),
-        Ok(Err(HttpError::Broken(error))) => Err(ApiError::Broken(error.to_string())),
+        Ok(Err(error)) => Err(ApiError::Broken(error.to_string())),
         Err(_) => Err(ApiError::Silent(RESPONSE_BODY_TIMEOUT)),
     }
 }
@@ -215,14 +215,9 @@ pub(crate) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, ApiError> {
     serde_json::from_slice(text).map_err(ApiError::unreadable)
 }
 
-/// Converts an error of hyper into [`ApiError::Broken`], with the innermost cause, since hyper's own message says
-/// little.
+/// Converts an error of hyper into [`ApiError::Broken`].
 pub(crate) fn broken(error: hyper::Error) -> ApiError {
-    let mut cause: &dyn std::error::Error = &error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    ApiError::Broken(cause.to_string())
+    ApiError::Broken(HttpError::broken(&error).to_string())
 }
 
 /// Builds a TLS configuration that trusts only the certificate authorities in this file.

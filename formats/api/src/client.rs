@@ -1,8 +1,7 @@
 //! The caller's side of the API: one method for each of the calls in [`crate::routes`].
 //!
-//! Each call opens its own connection, driven by the caller's future: dropping the future closes the connection, and
-//! the router cancels the request. Calls that the router answers by itself have a timeout; calls that wait for other
-//! peers do not.
+//! Each call opens its own connection. Dropping the call's future closes the connection, and the router cancels the
+//! request. Calls that the router answers by itself have a timeout; calls that wait for other peers do not.
 
 mod addresses;
 mod diagnosis;
@@ -23,13 +22,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::{Method, Request, Response, StatusCode};
+use reqwest::{Body, Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
-use weft_http::HttpError;
+use weft_http::{HttpError, read_body};
 use weft_wire::NetworkKey;
 
 use crate::paths::HostPaths;
@@ -398,17 +396,29 @@ impl Client {
     }
 
     async fn call_once(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
-        let stream = self
-            .within(CONNECT_TIMEOUT, UnixStream::connect(&self.socket))
-            .await?
-            .map_err(|source| self.connect_error(source))?;
-        let exchange = exchange(stream, method, path, body);
-        let response = match waits {
-            Waits::Router => self.within(RESPONSE_TIMEOUT, exchange).await??,
-            Waits::Peers => exchange.await?,
+        let exchange = async {
+            let url = format!("http://weft{path}");
+            let response = weft_http::send(&self.socket, method, &url, "application/json", body).await?;
+            if response.status().is_success() && response.headers().contains_key(routes::CHANGED_HEADER) {
+                self.has_changed.store(true, Ordering::Relaxed);
+            }
+            Ok((response.status(), read_body(Body::from(response), MAX_RESPONSE_BYTES).await?))
         };
-        self.has_changed.fetch_or(response.headers().contains_key(routes::CHANGED_HEADER), Ordering::Relaxed);
-        Ok(response.into_body())
+        let response = match waits {
+            Waits::Router => self.within(RESPONSE_TIMEOUT, exchange).await?,
+            Waits::Peers => exchange.await,
+        };
+        match response {
+            Ok((status, body)) if status.is_success() => Ok(body),
+            Ok((status, body)) => Err(refused(status, &body)),
+            Err(HttpError::Connect(source)) => Err(self.connect_error(source)),
+            Err(source @ HttpError::Broken(_)) => Err(CallError::Broken { source }),
+            Err(HttpError::TooLong) => Err(CallError::TooLong { path: path.to_owned() }),
+            // Nothing has such a name.
+            Err(error @ HttpError::DotSegment) => {
+                Err(CallError::Refused { status: 404, refusal: Refusal { error: error.to_string(), hint: None } })
+            }
+        }
     }
 
     async fn within<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Called<T> {
@@ -426,31 +436,6 @@ impl Client {
         }
         CallError::Connect { socket, source }
     }
-}
-
-/// Sends one request on a new connection; returns the response on success.
-async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Response<Bytes>> {
-    match weft_http::exchange(stream, request(method, path, body), MAX_RESPONSE_BYTES).await {
-        Ok(response) if response.status().is_success() => Ok(response),
-        Ok(response) => Err(refused(response.status(), response.body())),
-        Err(HttpError::Broken(source)) => Err(CallError::Broken { source }),
-        Err(HttpError::TooLong) => Err(CallError::TooLong { path: path.to_owned() }),
-    }
-}
-
-fn request(method: Method, path: &str, body: Bytes) -> Request<Bytes> {
-    let mut request = Request::new(body);
-    *request.method_mut() = method;
-    // Paths are constants with percent-encoded segments, so they always parse. If one did not, the request would go to
-    // the root path and get a 404.
-    if let Ok(uri) = path.parse() {
-        *request.uri_mut() = uri;
-    }
-    let headers = request.headers_mut();
-    headers.insert("host", hyper::header::HeaderValue::from_static("weft"));
-    let json = hyper::header::HeaderValue::from_static("application/json");
-    headers.insert("content-type", json);
-    request
 }
 
 /// Parses an error response; a body in another format (from a proxy) is shown verbatim.
@@ -503,8 +488,6 @@ const UNKNOWN_CALL: &str = "no such path or method";
 const UNKNOWN_CALL_STATUS: u16 = 405;
 /// An empty request body.
 const NO_BODY: Option<&()> = None;
-/// Timeout for connecting to the socket; the same as in Weave Net's clients.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for calls that the router answers by itself; ample even on a busy host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a check, which watches problems for up to 15 seconds and repeats its survey a few times.

@@ -7,17 +7,14 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::{Body, Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
-use weft_http::{HttpError, exchange, read_body};
+use weft_http::{HttpError, read_body};
 
-use super::daemon::{Daemon, DaemonError, full};
+use super::daemon::{Daemon, DaemonError};
 
 /// The timeout of a call unless the caller sets another. systemd already holds dockerd's socket while dockerd starts,
 /// which takes a minute on a slow host or with many containers.
@@ -90,17 +87,16 @@ impl Call<'_> {
         self,
         mut each: impl FnMut(T),
     ) -> Result<(), DaemonError> {
-        let mut body = timeout(self.timeout, self.open_stream()).await.map_err(|_| self.timeout_error())??;
+        let mut response = timeout(self.timeout, self.send()).await.map_err(|_| self.timeout_error())??;
         let mut deliver = |line: &[u8]| match line.trim_ascii() {
             [] => Ok(()),
             json => self.parse(json).map(&mut each),
         };
         let mut line = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let chunk = frame.map_err(|error| self.daemon.broke_off(error))?.into_data().unwrap_or_default();
+        while let Some(chunk) = response.chunk().await.map_err(|error| self.daemon.broke_off(&error))? {
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                 if line.len() + part.len() > MAX_RESPONSE_SIZE {
-                    return Err(self.read_error(HttpError::TooLong));
+                    return Err(self.http_error(HttpError::TooLong));
                 }
                 line.extend_from_slice(part);
                 if part.ends_with(b"\n") {
@@ -112,40 +108,23 @@ impl Call<'_> {
     }
 
     async fn response_body(&self) -> Result<Bytes, DaemonError> {
-        let whole = async {
-            let request = self.request()?;
-            self.daemon.ensure_started()?;
-            exchange(self.daemon.connect().await?, request, MAX_RESPONSE_SIZE)
-                .await
-                .map_err(|error| self.read_error(error))
-        };
-        let response = timeout(self.timeout, whole).await.map_err(|_| self.timeout_error())??;
-        if !is_accepted(response.status()) {
-            return Err(self.refused(response.status(), response.body()));
-        }
-        Ok(response.into_body())
+        let whole = async { self.read_body(self.send().await?).await };
+        timeout(self.timeout, whole).await.map_err(|_| self.timeout_error())?
     }
 
-    /// Sends the request and returns the response body as a stream. An error status becomes an error.
-    async fn open_stream(&self) -> Result<Incoming, DaemonError> {
+    /// Sends the request and waits for the head of the response. An error status becomes an error.
+    async fn send(&self) -> Result<Response, DaemonError> {
         self.daemon.ensure_started()?;
-        let response = self.daemon.send(self.request()?.map(full)).await?;
+        let url = format!("http://docker{}", self.target);
+        let response = weft_http::send(&self.daemon.0, self.method.clone(), &url, self.content_type, self.body.clone())
+            .await
+            .map_err(|error| self.http_error(error))?;
         let status = response.status();
-        if is_accepted(status) {
-            return Ok(response.into_body());
-        }
-        let body = read_body(response.into_body(), MAX_RESPONSE_SIZE).await.map_err(|error| self.read_error(error))?;
-        Err(self.refused(status, &body))
+        if is_accepted(status) { Ok(response) } else { Err(self.refused(status, &self.read_body(response).await?)) }
     }
 
-    fn request(&self) -> Result<Request<Bytes>, DaemonError> {
-        Request::builder()
-            .method(&self.method)
-            .uri(&self.target)
-            .header(HOST, "docker")
-            .header(CONTENT_TYPE, self.content_type)
-            .body(self.body.clone())
-            .map_err(|error| self.failed(error))
+    async fn read_body(&self, response: Response) -> Result<Bytes, DaemonError> {
+        read_body(Body::from(response), MAX_RESPONSE_SIZE).await.map_err(|error| self.http_error(error))
     }
 
     fn refused(&self, status: StatusCode, body: &[u8]) -> DaemonError {
@@ -158,9 +137,12 @@ impl Call<'_> {
         }
     }
 
-    fn read_error(&self, error: HttpError) -> DaemonError {
+    fn http_error(&self, error: HttpError) -> DaemonError {
         match error {
-            HttpError::Broken(error) => self.daemon.broke_off(error),
+            HttpError::Connect(error) => self.daemon.connect_error(&error),
+            HttpError::Broken(_) => self.daemon.broke_off(&error),
+            // Docker has nothing of such a name.
+            HttpError::DotSegment => self.refused(StatusCode::NOT_FOUND, error.to_string().as_bytes()),
             HttpError::TooLong => self.failed(format!("the answer is over {} MiB", MAX_RESPONSE_SIZE >> 20)),
         }
     }

@@ -1,5 +1,6 @@
 //! The transport to dockerd: one connection per request.
 
+use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -13,6 +14,7 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::UnixStream;
+use weft_http::HttpError;
 
 use super::model::Info;
 use super::process;
@@ -56,34 +58,43 @@ impl Daemon {
     /// Fails if a connection would start a dockerd that is stopped. Only the calls of Docker's own clients may do that.
     pub(super) fn ensure_started(&self) -> Result<(), DaemonError> {
         if process::would_start_dockerd(&self.0) {
-            return Err(DaemonError::Failed(connect_error_message(self, &ErrorKind::ConnectionRefused.into())));
+            return Err(self.connect_error(&ErrorKind::ConnectionRefused.into()));
         }
         Ok(())
     }
 
     /// Opens a connection.
     pub async fn connect(&self) -> Result<UnixStream, DaemonError> {
-        UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(connect_error_message(self, &error)))
+        UnixStream::connect(&self.0).await.map_err(|error| self.connect_error(&error))
     }
 
-    /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.
+    /// Forwards a request of the proxy, and waits for the head of the answer. Dropping the answer ends the connection.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, DaemonError> {
         let stream = self.connect().await?;
         let mut client = http1::Builder::new();
         let handshake = client.preserve_header_case(true).handshake(TokioIo::new(stream));
-        let (mut sender, connection) = handshake.await.map_err(|error| self.broke_off(error))?;
+        let (mut sender, connection) = handshake.await.map_err(|error| self.broke_off(&error))?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "a connection to Docker ended");
             }
         });
-        sender.send_request(request).await.map_err(|error| self.broke_off(error))
+        sender.send_request(request).await.map_err(|error| self.broke_off(&error))
     }
 
-    pub(super) fn broke_off(&self, error: hyper::Error) -> DaemonError {
-        // hyper's own message leaves out the cause.
-        let error = anyhow::Error::new(error);
-        DaemonError::Failed(format!("Docker on {self} broke off: {error:#}"))
+    pub(super) fn broke_off(&self, error: &(dyn Error + 'static)) -> DaemonError {
+        DaemonError::Failed(format!("Docker on {self} broke off: {}", HttpError::broken(error)))
+    }
+
+    pub(super) fn connect_error(&self, source: &io::Error) -> DaemonError {
+        let kind = source.kind();
+        DaemonError::Failed(if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
+            format!("dockerd is not running: nothing answers on {self}")
+        } else if kind == ErrorKind::PermissionDenied {
+            format!("no permission to open {self}: run this as root, or as a member of the socket's group")
+        } else {
+            format!("cannot reach Docker on {self}: {source}")
+        })
     }
 
     /// Asks dockerd for its runtimes and its data directory.
@@ -120,18 +131,6 @@ impl From<&Path> for Daemon {
 impl std::fmt::Display for Daemon {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.display().fmt(f)
-    }
-}
-
-/// Returns the error message for a failure to connect to dockerd.
-fn connect_error_message(daemon: &Daemon, source: &io::Error) -> String {
-    let kind = source.kind();
-    if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
-        format!("dockerd is not running: nothing answers on {daemon}")
-    } else if kind == ErrorKind::PermissionDenied {
-        format!("no permission to open {daemon}: run this as root, or as a member of the socket's group")
-    } else {
-        format!("cannot reach Docker on {daemon}: {source}")
     }
 }
 

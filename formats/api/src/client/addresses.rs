@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client, NO_BODY, Waits, encode_body};
 use crate::types::{AddPool, Address, Addresses, Allocate, Claim, Holders, Pool, RemovePool};

@@ -1,6 +1,6 @@
 //! Calls that diagnose the network: events and traffic, the list of containers, and the probe of a container.
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client};
 use crate::directory::Containers;

@@ -1,6 +1,6 @@
 //! Calls about the records of this host's containers.
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client};
 use crate::compose::{ComposeService, JobRun};

@@ -45,7 +45,7 @@ pub enum CallError {
     #[error("the router ended the connection before it answered: is it stopping? ({source})")]
     Broken {
         /// The connection error.
-        source: hyper::Error,
+        source: weft_http::HttpError,
     },
     /// The response exceeds the size limit.
     #[error("the answer to {path} is longer than {MAX_RESPONSE_BYTES} bytes")]

@@ -1,6 +1,6 @@
 //! Calls about gateways.
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client};
 use crate::gateway::{Gateway, GatewayInfo, GatewayRoutes, Gateways};

@@ -1,6 +1,6 @@
 //! Calls about all that admins have set up.
 
-use hyper::Method;
+use reqwest::Method;
 use serde_json::Value;
 
 use super::{Called, Client};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client};
 use crate::policy::{

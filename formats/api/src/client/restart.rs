@@ -1,6 +1,6 @@
 //! Calls about restarted containers.
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client};
 use crate::restart::{Attachment, Attachments, SuspendNames};

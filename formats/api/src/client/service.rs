@@ -1,6 +1,6 @@
 //! Calls about services.
 
-use hyper::Method;
+use reqwest::Method;
 
 use super::{Called, Client, NO_BODY};
 use crate::service::{HealthSet, ServiceSpec, ServiceStatus, Services, SetHealth};

@@ -1,6 +1,6 @@
 //! Calls about certificates, admins and invitations.
 
-use hyper::Method;
+use reqwest::Method;
 use weft_wire::PeerName;
 
 use super::{Called, Client, NO_BODY};
