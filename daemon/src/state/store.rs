@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use thiserror::Error;
-use weft_api::values::decoded;
+use weft_api::values::{decoded, decoded_lossy};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::{self, try_lock};
 
@@ -275,11 +275,14 @@ fn text(dir: &File, path: &Path) -> Result<Option<String>, StateError> {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(failed("read", &file)(source)),
     };
-    let text = decoded(&bytes).map_err(|_| damaged(path, "it is not text"))?;
+    // The zero bytes that a crash can leave are for the parser to refuse, so that the file can still be edited.
+    if !bytes.contains(&0) && decoded(&bytes).is_err() {
+        return Err(damaged(path, "it is not text"));
+    }
     if is_planted(dir) {
         return Err(damaged(path, "another user of this host put it there"));
     }
-    Ok(Some(text))
+    Ok(Some(decoded_lossy(&bytes).into_owned()))
 }
 
 /// Returns whether another user may have planted the state: in a world-writable directory such as `/tmp`, it must be
