@@ -92,13 +92,13 @@ struct Search<'a, F> {
 
 impl<F: Fn(IpAddr) -> Option<Network>> Search<'_, F> {
     fn as_docker(&self, query: &Query) -> Option<Lookup> {
-        match query.kind {
-            RecordType::PTR => self.reverse(query.reversed_address()?),
-            RecordType::A | RecordType::AAAA if !self.view.domain.wire().zone_of(&query.name) => {
-                Some(of_type(query.kind, self.forward(&query.text()?)?))
-            }
-            _ => None,
+        if query.kind == RecordType::PTR {
+            return self.reverse(query.reversed_address()?);
         }
+        if !query.kind.is_ip_addr() || self.view.domain.wire().zone_of(&query.name) {
+            return None;
+        }
+        Some(of_type(query.kind, self.forward(&query.text()?)?))
     }
 
     fn as_weft(&self, query: &Query) -> Option<Lookup> {

@@ -216,7 +216,7 @@ fn read(files: &[PathBuf], own: &[SocketAddr], now: Instant) -> ServerList {
     let text = files.iter().find_map(|file| read_file(file)).unwrap_or_default();
     let servers = resolv_conf::servers(&text).into_iter();
     let others = servers.filter(|server| !own.iter().any(|own| is_own(*server, *own)));
-    ServerList { read_at: now, servers: others.collect(), tcp_only: resolv_conf::is_tcp_only(&text) }
+    ServerList { read_at: now, servers: others.collect(), tcp_only: resolv_conf::parse(&text).use_vc }
 }
 
 fn read_file(file: &Path) -> Option<Vec<u8>> {

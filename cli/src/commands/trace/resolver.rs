@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use weft_linux::container::inside::ContainerRoot;
-use weft_linux::net::resolv_conf::{options, search_domains, servers};
+use weft_linux::net::resolv_conf::{self, PORT, servers};
 
 use super::sender::Sender;
 
-const DNS_PORT: u16 = 53;
 /// The id of each query. Each has a socket of its own, so any id does.
 const QUERY_ID: u16 = 0x7766;
 /// The most name servers that are used, as in the C libraries (`MAXNS`).
@@ -57,14 +56,12 @@ impl Resolver {
     }
 
     fn new(hosts: String, resolv_conf: &str) -> Self {
+        let config = resolv_conf::parse(resolv_conf.as_bytes());
         Self {
             hosts,
             servers: servers(resolv_conf.as_bytes()).iter().take(MAX_SERVERS).map(|server| server.ip()).collect(),
-            search: search_domains(resolv_conf).into_iter().map(str::to_owned).collect(),
-            ndots: options(resolv_conf)
-                .filter_map(|option| option.strip_prefix("ndots:")?.parse().ok())
-                .last()
-                .unwrap_or(1),
+            search: config.get_last_search_or_domain().cloned().collect(),
+            ndots: config.ndots as usize,
         }
     }
 
@@ -136,7 +133,7 @@ pub(super) fn ask(sender: &Sender, server: IpAddr, name: &str) -> Resolution {
 }
 
 fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let socket = sender.udp((server, DNS_PORT).into())?;
+    let socket = sender.udp((server, PORT).into())?;
     socket.set_read_timeout(Some(QUERY_RETRY_INTERVAL))?;
     let mut reply = vec![0; 4096];
     for _ in 0..QUERY_ATTEMPTS {

@@ -11,7 +11,7 @@ use super::*;
 #[test]
 fn our_own_addresses_are_never_asked() {
     let file = temp_file(
-        "nameserver 169.254.67.83\nnameserver ::ffff:169.254.67.83\nnameserver 127.0.0.1\nnameserver 0\nnameserver 203.0.113.1\n",
+        "nameserver 169.254.67.83\nnameserver ::ffff:169.254.67.83\nnameserver 127.0.0.1\nnameserver 0.0.0.0\nnameserver 203.0.113.1\n",
     );
     let servers = |own: &str| {
         let own = vec![own.parse().unwrap()];

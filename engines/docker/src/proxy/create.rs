@@ -315,7 +315,7 @@ impl CreateRequest {
     }
 
     /// Sets the resolver and the domains that are searched, unless the caller did.
-    fn set_resolver(&mut self, network: &Network, host_searches: &[&str]) {
+    fn set_resolver(&mut self, network: &Network, host_searches: &[String]) {
         let (Some(resolver), Some(domain)) = (network.dns, &network.domain) else {
             return;
         };
@@ -326,7 +326,7 @@ impl CreateRequest {
         if self.is_empty_list("DnsSearch") {
             let domain = domain.trim_end_matches('.');
             let mut searches = vec![domain];
-            searches.extend(host_searches.iter().filter(|other| **other != domain));
+            searches.extend(host_searches.iter().map(String::as_str).filter(|other| *other != domain));
             self.set_in_host_config("DnsSearch", json!(searches));
         }
     }
@@ -440,7 +440,7 @@ mod tests {
     fn setting_runtime_and_resolver_preserves_other_fields() {
         let mut request = container(&body());
         assert!(request.set_runtime());
-        request.set_resolver(&network(), &["corp.example", "weft.local"]);
+        request.set_resolver(&network(), &["corp.example", "weft.local"].map(String::from));
         let mut expected = body();
         expected["HostConfig"]["Runtime"] = json!("weft");
         expected["HostConfig"]["Dns"] = json!(["169.254.67.83"]);

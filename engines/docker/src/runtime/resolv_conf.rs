@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use weft_api::values::decoded_lossy;
-use weft_linux::net::resolv_conf::{name_servers, options, search_domains};
+use weft_linux::net::resolv_conf::{name_servers, search_domains};
 use weft_linux::system::files;
 
 /// Reads a `resolv.conf`, whose comments may have any encoding. Returns an empty text if the file cannot be read.
@@ -22,17 +22,18 @@ pub(super) fn with_resolver(text: &str, resolver: Ipv4Addr, domain: &str, has_cu
         return None;
     }
     let domain = domain.trim_end_matches('.');
-    let searched = search_domains(text);
-    let others = searched.iter().copied().filter(|other| other.trim_end_matches('.') != domain && *other != ".");
-    let search: Vec<&str> =
-        if has_custom_search { searched.clone() } else { [domain].into_iter().chain(others).collect() };
+    let mut search = search_domains(text);
+    if !has_custom_search {
+        search.retain(|other| other.trim_end_matches('.') != domain && other != ".");
+        search.insert(0, domain.to_owned());
+    }
 
     let mut new_text = String::new();
     if !search.is_empty() {
         new_text.push_str(&format!("search {}\n", search.join(" ")));
     }
     new_text.push_str(&format!("nameserver {resolver}\n"));
-    for line in text.lines().filter(|line| options(line).next().is_some()) {
+    for line in text.lines().filter(|line| line.trim_start().starts_with("options")) {
         new_text.push_str(line);
         new_text.push('\n');
     }

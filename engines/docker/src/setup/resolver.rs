@@ -37,7 +37,7 @@ pub fn servers_of_host() -> Vec<Ipv4Addr> {
     for file in [RESOLV_CONF, "/run/systemd/resolve/resolv.conf"] {
         let text = resolv_conf::read(Path::new(file));
         let servers: Vec<Ipv4Addr> = name_servers(&text)
-            .filter_map(|rest| rest.split_whitespace().next()?.parse().ok())
+            .filter_map(|server| server.parse().ok())
             .filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified())
             .take(MAX_NAME_SERVERS - 1)
             .collect();
@@ -57,7 +57,7 @@ fn domains_beside(ours: &str, resolv_conf: &str) -> Vec<String> {
     let ours = ours.trim_end_matches('.');
     // A lone dot means no domain.
     search_domains(resolv_conf)
-        .into_iter()
+        .iter()
         .map(|domain| domain.trim_end_matches('.'))
         .filter(|domain| !domain.is_empty() && *domain != ours)
         .map(str::to_owned)

@@ -1,16 +1,30 @@
-//! Reading `resolv.conf` as the C libraries do, so that containers ask the servers that the host asks.
+//! Reads `resolv.conf`, so that containers ask the servers that the host asks.
 //!
-//! The file may have any encoding and any line ending. Entries that are not addresses are ignored, and a file that
-//! names no server, or is missing, means the server on this host.
+//! As in the C libraries, lines that cannot be read are ignored, and a file that names no server means the server on
+//! this host.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::str::SplitAsciiWhitespace;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+
+use resolv_conf::Config;
+use weft_api::values::decoded_lossy;
+
+/// The standard DNS port.
+pub const PORT: u16 = 53;
+
+/// Parses the search domains and options of a `resolv.conf`.
+pub fn parse(text: &[u8]) -> Config {
+    Config::parse_with_errors(decoded_lossy(text).as_bytes()).0
+}
+
+/// Returns the search domains. The last `search` or `domain` line wins (resolv.conf(5)).
+pub fn search_domains(text: &str) -> Vec<String> {
+    parse(text.as_bytes()).get_last_search_or_domain().cloned().collect()
+}
 
 /// Returns the servers that a `resolv.conf` lists, in its order and each once.
 pub fn servers(text: &[u8]) -> Vec<SocketAddr> {
-    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let mut servers = Vec::new();
-    for server in name_servers(&String::from_utf8_lossy(text)).filter_map(server) {
+    for server in name_servers(&decoded_lossy(text)).filter_map(server) {
         if !servers.contains(&server) && servers.len() < MAX_SERVERS {
             servers.push(server);
         }
@@ -21,89 +35,35 @@ pub fn servers(text: &[u8]) -> Vec<SocketAddr> {
     servers
 }
 
-/// Returns whether the servers are to be queried over TCP only (`options use-vc`), because UDP does not get through.
-pub fn is_tcp_only(text: &[u8]) -> bool {
-    options(&String::from_utf8_lossy(text)).any(|option| option == "use-vc")
-}
-
-/// Returns the name servers as they are written.
+/// Returns the name servers as they are written. The library leaves out those with a port, or with a link such as
+/// `%br-lan`.
 pub fn name_servers(text: &str) -> impl Iterator<Item = &str> {
-    entries(text, &["nameserver"]).filter_map(|mut words| words.next())
-}
-
-/// Returns the search domains. The last `search` or `domain` line wins (resolv.conf(5)).
-pub fn search_domains(text: &str) -> Vec<&str> {
-    entries(text, &["search", "domain"]).last().into_iter().flatten().collect()
-}
-
-/// Returns the words of all `options` lines.
-pub fn options(text: &str) -> impl Iterator<Item = &str> {
-    entries(text, &["options"]).flatten()
-}
-
-/// Returns the further words of each line that begins with one of these keywords.
-fn entries<'a>(text: &'a str, keywords: &[&str]) -> impl Iterator<Item = SplitAsciiWhitespace<'a>> {
-    text.lines()
-        .map(str::split_ascii_whitespace)
-        .filter_map(|mut words| keywords.contains(&words.next()?).then_some(words))
+    text.lines().filter_map(|line| {
+        let mut words = line.split_ascii_whitespace();
+        if words.next()? == "nameserver" { words.next() } else { None }
+    })
 }
 
 /// Parses the address of a `nameserver` line. It may also have a port (`10.0.0.1:5353`, `[::1]:5353`), which C
 /// libraries do not accept.
 fn server(word: &str) -> Option<SocketAddr> {
-    if let Some(addr) = short_ipv4(word) {
-        return Some((addr, PORT).into());
-    }
     let plain = word.split_once('%').map_or(word, |(addr, _)| addr);
-    let Ok(addr) = plain.parse::<Ipv6Addr>() else {
+    let Ok(addr) = plain.parse::<IpAddr>() else {
         return word.parse().ok();
     };
     // An address is never looked up, only its link is; that one may be missing now and there later.
     if plain != word
+        && addr.is_ipv6()
         && let Some(scoped) = (word, PORT).to_socket_addrs().ok().and_then(|mut addrs| addrs.next())
     {
         return Some(scoped);
     }
     // An IPv4-mapped IPv6 address counts as its IPv4 address.
-    Some(SocketAddr::new(IpAddr::V6(addr).to_canonical(), PORT))
+    Some(SocketAddr::new(addr.to_canonical(), PORT))
 }
 
-/// Parses an IPv4 address in any form of inet_aton(3): one to four numbers, decimal, octal (`010`) or hexadecimal
-/// (`0xa`), of which the last fills all bytes that are left (`127.1`).
-fn short_ipv4(word: &str) -> Option<Ipv4Addr> {
-    let parts: Vec<u32> = word.split('.').map(number).collect::<Option<_>>()?;
-    if parts.len() > 4 {
-        return None;
-    }
-    let (last, first) = parts.split_last()?;
-    let mut addr = 0;
-    for (part, shift) in first.iter().zip([24, 16, 8]) {
-        addr |= u32::from(u8::try_from(*part).ok()?) << shift;
-    }
-    let max_last = u32::MAX >> (8 * first.len());
-    (*last <= max_last).then(|| Ipv4Addr::from(addr | last))
-}
-
-fn number(text: &str) -> Option<u32> {
-    let lower = text.to_ascii_lowercase();
-    let (digits, radix) = match (lower.strip_prefix("0x"), lower.strip_prefix('0')) {
-        (Some(digits), _) => (digits, 16),
-        (None, Some(digits)) if !digits.is_empty() => (digits, 8),
-        (None, _) => (&*lower, 10),
-    };
-    // `from_str_radix` would accept a sign.
-    if !digits.starts_with(|first: char| first.is_ascii_hexdigit()) {
-        return None;
-    }
-    u32::from_str_radix(digits, radix).ok()
-}
-
-/// The standard DNS port.
-const PORT: u16 = 53;
 /// The most servers that are used: more than any C library queries. Each costs time when those before it are silent.
 const MAX_SERVERS: usize = 8;
-/// The byte order mark that some editors put before UTF-8.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[cfg(test)]
 mod tests {
@@ -123,14 +83,8 @@ mod tests {
     }
 
     #[test]
-    fn addresses_may_have_every_form_the_c_library_takes() {
+    fn an_address_may_have_a_link_or_a_port() {
         for (word, expected) in [
-            ("127.1", "127.0.0.1:53"),
-            ("10.1.258", "10.1.1.2:53"),
-            ("2130706433", "127.0.0.1:53"),
-            ("0x7f.0.0.0x1", "127.0.0.1:53"),
-            ("010.0.0.010", "8.0.0.8:53"),
-            ("0", "0.0.0.0:53"),
             ("fe80::1%lo", "[fe80::1%1]:53"),
             ("fe80::1%1", "[fe80::1%1]:53"),
             ("fe80::1%nosuchlink", "[fe80::1]:53"),
@@ -153,8 +107,8 @@ mod tests {
 
     #[test]
     fn only_the_option_use_vc_selects_tcp() {
-        assert!(is_tcp_only(b"nameserver ::1\noptions edns0 use-vc\r\n"));
-        assert!(!is_tcp_only(b"#options use-vc\noptions timeout:1 attempts:3 rotate\n"));
+        assert!(parse(b"nameserver ::1\noptions edns0 use-vc\r\n").use_vc);
+        assert!(!parse(b"#options use-vc\noptions timeout:1 attempts:3 rotate\n").use_vc);
     }
 
     #[test]
