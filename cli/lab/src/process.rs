@@ -6,14 +6,14 @@
 
 use std::fs;
 
-use weft_linux::system::process::{pids, stat_field};
+use weft_linux::system::process::{Stat, pids, stat};
 
 use super::layout::Node;
 use super::spawn_node;
 
 /// Returns a process's start time in clock ticks since boot, or `None` if it is gone or a zombie.
 pub(crate) fn started(pid: u32) -> Option<u64> {
-    stat(pid).filter(|stat| !stat.has_ended()).map(|stat| stat.started)
+    stat(pid).filter(|stat| !has_ended(stat)).map(|stat| stat.starttime)
 }
 
 /// Returns the pid of a node's PID 1, in the lab whose own PID 1 is `root`.
@@ -34,36 +34,13 @@ fn runs_as(pid: u32, node: Node) -> bool {
 }
 
 fn ancestor(pid: u32, generations: u8) -> Option<u32> {
-    (0..generations).try_fold(pid, |pid, _| stat(pid).map(|stat| stat.parent))
+    (0..generations).try_fold(pid, |pid, _| stat(pid).map(|stat| stat.ppid.cast_unsigned()))
 }
 
-struct Stat {
-    state: char,
-    parent: u32,
-    threads: u64,
-    started: u64,
-}
-
-impl Stat {
-    /// Returns whether the process has fully exited. `state` is that of its first thread, which may exit before the
-    /// others: in a PID 1, the last thread then still waits for the whole pid namespace to exit.
-    fn has_ended(&self) -> bool {
-        matches!(self.state, 'Z' | 'X') && self.threads <= 1
-    }
-}
-
-fn stat(pid: u32) -> Option<Stat> {
-    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-}
-
-/// Reads `/proc/PID/stat` (proc_pid_stat(5)).
-fn parse_stat(text: &str) -> Option<Stat> {
-    Some(Stat {
-        state: stat_field(text, 3)?,
-        parent: stat_field(text, 4)?,
-        threads: stat_field(text, 20)?,
-        started: stat_field(text, 22)?,
-    })
+/// Returns whether a process has fully exited. Its state is that of its first thread, which may exit before the others:
+/// in a PID 1, the last thread then still waits for the whole pid namespace to exit.
+fn has_ended(stat: &Stat) -> bool {
+    matches!(stat.state, 'Z' | 'X') && stat.num_threads <= 1
 }
 
 #[cfg(test)]
@@ -71,29 +48,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_is_read_whatever_the_process_is_called() {
-        let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 3 0 98765 1000 10";
-        let stat = parse_stat(line).unwrap();
-        assert_eq!((stat.state, stat.parent, stat.started), ('S', 7, 98765));
-        assert_eq!(stat.threads, 3);
-    }
-
-    #[test]
     fn a_process_has_ended_only_when_all_its_threads_have() {
         let ended = |state, threads| {
-            let tail = format!("7 42 42 0 -1 0 1 2 3 4 5 6 7 8 20 0 {threads} 0 98765");
-            parse_stat(&format!("42 (x) {state} {tail}")).unwrap().has_ended()
+            let mut stat = stat(std::process::id()).unwrap();
+            stat.state = state;
+            stat.num_threads = threads;
+            has_ended(&stat)
         };
         assert!(ended('Z', 1) && ended('X', 0));
         assert!(!ended('Z', 2), "another thread is still at work");
         assert!(!ended('S', 1));
-    }
-
-    #[test]
-    fn a_truncated_stat_line_is_rejected() {
-        for line in ["", "42 (x)", "42 (x) S", "42 (x) S 7 1 2 3"] {
-            assert!(parse_stat(line).is_none(), "{line}");
-        }
     }
 
     #[test]

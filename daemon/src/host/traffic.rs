@@ -1,7 +1,9 @@
 //! The traffic of local containers, as the kernel counts it on their ports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use procfs::FromBufRead;
+use procfs::net::InterfaceDeviceStatus;
 use weft_api::directory::DirectoryContainer;
 use weft_api::monitoring::ContainerTraffic;
 use weft_linux::container::inside::ports_by_namespace;
@@ -11,13 +13,16 @@ use weft_linux::system::executor::block_on;
 /// those to other networks, such as Docker's gateway bridge.
 pub(crate) fn read(containers: &[DirectoryContainer]) -> Vec<ContainerTraffic> {
     let table = std::fs::read("/proc/thread-self/net/dev").unwrap_or_default();
+    // The name of a link need not be UTF-8.
     let table = String::from_utf8_lossy(&table);
-    let lines: BTreeMap<&str, &str> = table.lines().filter_map(|line| line.trim_start().split_once(':')).collect();
+    let Ok(InterfaceDeviceStatus(links)) = InterfaceDeviceStatus::from_buf_read(table.as_bytes()) else {
+        return Vec::new();
+    };
     let mut all = Vec::new();
     let mut namespaces = block_on(ports_by_namespace()).ok().flatten().unwrap_or_default();
     let on_weft: BTreeSet<&String> = containers.iter().flat_map(|container| &container.port).collect();
     for container in containers {
-        let Some(port) = container.port.as_ref().filter(|port| lines.contains_key(port.as_str())) else {
+        let Some(port) = container.port.as_ref().filter(|port| links.contains_key(port.as_str())) else {
             continue;
         };
         let beside = namespaces.iter_mut().find(|ports| ports.contains(port)).map(std::mem::take).unwrap_or_default();
@@ -25,21 +30,14 @@ pub(crate) fn read(containers: &[DirectoryContainer]) -> Vec<ContainerTraffic> {
         traffic.name.clone_from(&container.name);
         traffic.addresses.clone_from(&container.addresses);
         let ports = beside.iter().filter(|other| !on_weft.contains(other)).chain([port]);
-        for line in ports.filter_map(|port| lines.get(port.as_str())) {
-            add(&mut traffic, line);
+        // What a port receives, the container has sent.
+        for link in ports.filter_map(|port| links.get(port)) {
+            traffic.sent_bytes += link.recv_bytes;
+            traffic.sent_packets += link.recv_packets;
+            traffic.received_bytes += link.sent_bytes;
+            traffic.received_packets += link.sent_packets;
         }
         all.push(traffic);
     }
     all
-}
-
-/// Adds a port's line, which has eight columns for each direction. What the port receives, the container has sent.
-fn add(traffic: &mut ContainerTraffic, line: &str) {
-    let columns: Vec<u64> = line.split_whitespace().map_while(|column| column.parse().ok()).collect();
-    if let [sent_bytes, sent_packets, _, _, _, _, _, _, received_bytes, received_packets, ..] = columns[..] {
-        traffic.sent_bytes += sent_bytes;
-        traffic.sent_packets += sent_packets;
-        traffic.received_bytes += received_bytes;
-        traffic.received_packets += received_packets;
-    }
 }

@@ -133,8 +133,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
             current.map(|(kind, is_current)| (kind, usize::from(*is_current))),
         );
     }
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    if let Some(bytes) = resident(&status) {
+    if let Some(bytes) = resident() {
         page.gauge("process_resident_memory_bytes", "Memory in use", bytes);
     }
     let mut text = page.text();
@@ -381,11 +380,10 @@ fn own_names(report: &Report) -> Option<usize> {
     Some(entries.filter(|entry| entry.origin == report.router.name).count())
 }
 
-/// Parses the resident memory in bytes from `/proc/self/status`, which counts in kilobytes whatever the page size.
-fn resident(status: &str) -> Option<usize> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kilobytes: usize = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
-    Some(kilobytes * 1024)
+/// Returns the resident memory in bytes. The kernel counts it in kilobytes whatever the page size.
+fn resident() -> Option<usize> {
+    let kilobytes = procfs::process::Process::myself().ok()?.status().ok()?.vmrss?;
+    usize::try_from(kilobytes * 1024).ok()
 }
 
 /// Metrics whose names have one prefix.
@@ -486,10 +484,6 @@ mod tests {
 
     #[test]
     fn memory_is_counted_without_knowing_the_size_of_a_page() {
-        let status = "Name:\tweft\nVmHWM:\t   30000 kB\nVmRSS:\t   20480 kB\nThreads:\t7\n";
-        assert_eq!(resident(status), Some(20 << 20));
-        assert_eq!(resident("Name:\tweft\n"), None);
-        let own = std::fs::read_to_string("/proc/self/status").unwrap();
-        assert!(resident(&own).unwrap() > 1 << 20);
+        assert!(resident().unwrap() > 1 << 20);
     }
 }

@@ -12,7 +12,7 @@ use thiserror::Error;
 use weft_api::endpoint::Owner;
 use weft_api::{ContainerId, ContainerIdError};
 use weft_linux::net::netns::NetNs;
-use weft_linux::system::process::stat_field;
+use weft_linux::system::process::stat;
 
 use crate::docker_client::{Docker, DockerError, DockerNames};
 use crate::target::{Target, process_of};
@@ -89,11 +89,11 @@ pub fn has_ended(id: &ContainerId) -> bool {
     let Some((pid, start)) = process_of(id) else {
         return false;
     };
-    let process = PathBuf::from(format!("/proc/{pid}"));
-    match fs::read_to_string(process.join("stat")) {
-        Ok(stat) => is_zombie(&stat) || start_time(&stat).is_some_and(|found| found != start),
+    match stat(pid) {
+        // A process that has exited but was not reaped has no namespaces.
+        Some(stat) => matches!(stat.state, 'Z' | 'X') || stat.starttime != start,
         // Without /proc, every process would seem to be gone.
-        Err(_) => is_missing(&process) && !is_missing(Path::new("/proc/self")),
+        None => is_missing(Path::new(&format!("/proc/{pid}"))) && !is_missing(Path::new("/proc/self")),
     }
 }
 
@@ -102,8 +102,7 @@ fn is_missing(path: &Path) -> bool {
 }
 
 fn by_pid(pid: u32) -> Result<AttachableContainer, FindError> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
-    let start = start_time(&stat).ok_or(FindError::NoProcess(pid))?;
+    let start = stat(pid).ok_or(FindError::NoProcess(pid))?.starttime;
     let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open { target: format!("process {pid}"), source })?;
     Ok(AttachableContainer { id: Owner::Process.id(&format!("{pid}-{start}"))?, ns: Some(ns), docker: None })
 }
@@ -140,16 +139,6 @@ fn with_canonical_dir(path: &Path) -> PathBuf {
         (Some(dir), Some(name)) => dir.join(name),
         (None, _) | (_, None) => path.to_owned(),
     }
-}
-
-/// Reads a process's start time, in clock ticks since boot, from the text of `/proc/PID/stat`.
-fn start_time(stat: &str) -> Option<u64> {
-    stat_field(stat, 22)
-}
-
-/// Returns whether `/proc/PID/stat` describes a process that has exited but was not reaped. It has no namespaces.
-fn is_zombie(stat: &str) -> bool {
-    matches!(stat_field(stat, 3), Some('Z' | 'X'))
 }
 
 #[cfg(test)]
@@ -191,16 +180,6 @@ mod tests {
         let earlier = ContainerId::new(earlier).unwrap();
         assert!(AttachableContainer::of_id(&earlier, None).await.is_none());
         assert!(AttachableContainer::of_id(&ContainerId::expose(), None).await.is_none());
-    }
-
-    #[test]
-    fn the_start_time_is_found_behind_any_program_name() {
-        let fields: Vec<String> = (3..=40).map(|n| n.to_string()).collect();
-        let stat = format!("17 (a) b (c) {}", fields.join(" "));
-        assert_eq!(start_time(&stat), Some(22));
-        assert_eq!(start_time("17 (cut"), None);
-        assert_eq!(start_time("17 (cut) S 1"), None);
-        assert!(is_zombie("17 (a) b) Z 1") && !is_zombie("17 (a) Z) S 1"));
     }
 
     #[test]

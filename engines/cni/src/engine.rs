@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_linux::system::process::stat_field;
+use weft_linux::system::process::stat;
 
 /// The number of ancestor processes that are searched for an engine: netavark and a wrapper script may be in between.
 const MAX_ENGINE_ANCESTORS: usize = 3;
@@ -75,7 +75,7 @@ pub(super) async fn describe(container: &str) -> anyhow::Result<ContainerMetadat
 }
 
 fn parent_of(pid: u32) -> Option<u32> {
-    stat_field(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, 4)
+    Some(stat(pid)?.ppid.cast_unsigned())
 }
 
 fn read_proc_file(pid: u32, file: &str) -> String {

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use weft_linux::system::process::pids;
+use weft_linux::system::process::{has_name, pids};
 
 /// The socket of Docker's systemd unit.
 const ACTIVATED_SOCKET: &str = "/run/docker.sock";
@@ -96,10 +96,6 @@ fn listeners(table: &str, socket: &Path) -> Vec<PathBuf> {
 /// Replaces `/var/run` by `/run`, to which it links.
 fn without_var(path: &Path) -> PathBuf {
     path.strip_prefix("/var/run").map_or_else(|_| path.to_owned(), |rest| Path::new("/run").join(rest))
-}
-
-fn has_name(pid: u32, name: &str) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim_end() == name)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
-use weft_linux::system::process::pids;
+use weft_linux::system::process::{has_name, pids};
 
 /// A running dockerd that reads our files.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +27,7 @@ impl Dockerd {
         from_file
             .into_iter()
             .chain(pids().map(|pid| pid as i32))
-            .find(|pid| *pid > 0 && has_process_name(*pid, DOCKERD) && has_same_folder(*pid, config))
+            .find(|pid| *pid > 0 && has_name(pid.cast_unsigned(), DOCKERD) && has_same_folder(*pid, config))
             .map(|pid| Self { pid })
     }
 
@@ -50,17 +50,13 @@ impl Dockerd {
 /// that has the host's socket. Call this only if [`Dockerd::find`] found nothing.
 pub fn is_elsewhere(socket: &Path, config: &Path) -> bool {
     // systemd holds the socket of a Docker that is stopped, and would start it if we called.
-    let is_stopped = has_process_name(1, "systemd") && has_same_folder(1, config);
+    let is_stopped = has_name(1, "systemd") && has_same_folder(1, config);
     !is_stopped && UnixStream::connect(socket).is_ok()
 }
 
 fn flags(line: &str) -> Vec<String> {
     let words = line.split('\0').skip(1);
     words.filter_map(|word| word.strip_prefix("--")?.split('=').next()).map(str::to_owned).collect()
-}
-
-fn has_process_name(pid: i32, name: &str) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|found| found.trim() == name)
 }
 
 /// Returns whether a process sees the same directory as this one at the nearest existing ancestor of `file`.
@@ -105,7 +101,7 @@ mod tests {
         let config = dir.path().join("daemon.json");
         assert!(!is_elsewhere(&socket, &config));
         let held = UnixListener::bind(&socket).unwrap();
-        let has_systemd = has_process_name(1, "systemd");
+        let has_systemd = has_name(1, "systemd");
         assert_eq!(is_elsewhere(&socket, &config), !has_systemd);
         drop(held);
         assert!(!is_elsewhere(&socket, &config));

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use procfs::net::{TcpNetEntries, TcpState, UdpNetEntries, UdpState};
+use procfs::{FromBufReadSI, ProcResult, current_system_info};
 use weft_api::service::Protocol;
 
 use crate::Netlink;
@@ -15,16 +17,12 @@ use crate::container::netns_lookup;
 use crate::net::links::{name_of, peer_namespace_of};
 use crate::net::netns::{NetNs, run_in};
 use crate::net::sock_diag;
-use crate::system::process::pids;
+use crate::system::process::{has_name, pids};
 
 /// The maximum number of sockets that are read for each address family: a container can open any number.
 const MAX_SOCKETS: usize = 1024;
 /// The maximum number of bytes that are read from a container's file.
 const MAX_FILE_LEN: u64 = 1 << 20;
-/// The state of a listening socket in `/proc/net/tcp`.
-const TCP_LISTEN: &str = "0A";
-/// The state of an unconnected socket in `/proc/net/udp`.
-const UDP_UNCONNECTED: &str = "07";
 
 /// Opens the network namespace at the other end of one of the host's links, if it can be found.
 pub async fn namespace_behind(port: &str) -> Option<NetNs> {
@@ -65,44 +63,28 @@ pub(crate) fn own_listeners(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
 }
 
 fn read_socket_tables(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
-    let mut listeners = read_socket_table(protocol, "")?;
+    let mut listeners = read_socket_table(protocol, "").map_err(io::Error::other)?;
     // A kernel without IPv6 has no such table.
     listeners.extend(read_socket_table(protocol, "6").unwrap_or_default());
     Ok(listeners)
 }
 
-fn read_socket_table(protocol: Protocol, family_suffix: &str) -> io::Result<Vec<SocketAddr>> {
+fn read_socket_table(protocol: Protocol, family_suffix: &str) -> ProcResult<Vec<SocketAddr>> {
     let file = File::open(format!("/proc/thread-self/net/{protocol}{family_suffix}"))?;
-    // The kernel lists the TCP sockets that listen before all others.
-    let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1).take(MAX_SOCKETS);
-    Ok(lines.filter_map(|line| parse_listener(&line, protocol)).collect())
-}
-
-/// Parses a line such as `0: 0100007F:1F90 00000000:0000 0A …`, and returns the local address if the socket listens.
-/// Each 32-bit word of the address is in the host's byte order.
-fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
-    let mut fields = line.split_ascii_whitespace();
-    let local = fields.nth(1)?;
-    let state = fields.nth(1)?;
-    let wanted = match protocol {
-        Protocol::Tcp => TCP_LISTEN,
-        Protocol::Udp => UDP_UNCONNECTED,
+    // The kernel lists a heading, and then the TCP sockets that listen before all others.
+    let table = BufReader::new(file).lines().take(1 + MAX_SOCKETS).collect::<io::Result<Vec<_>>>()?.join("\n");
+    let listeners: Vec<SocketAddr> = match protocol {
+        Protocol::Tcp => {
+            let TcpNetEntries(all) = TcpNetEntries::from_buf_read(table.as_bytes(), current_system_info())?;
+            all.iter().filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address).collect()
+        }
+        // A UDP socket that is not connected counts as closed.
+        Protocol::Udp => {
+            let UdpNetEntries(all) = UdpNetEntries::from_buf_read(table.as_bytes(), current_system_info())?;
+            all.iter().filter(|socket| socket.state == UdpState::Close).map(|socket| socket.local_address).collect()
+        }
     };
-    if state != wanted {
-        return None;
-    }
-
-    let (address, port) = local.split_once(':')?;
-    let mut bytes = Vec::new();
-    for offset in (0..address.len()).step_by(8) {
-        let word = u32::from_str_radix(address.get(offset..offset + 8)?, 16).ok()?;
-        bytes.extend(word.to_ne_bytes());
-    }
-    let address = <[u8; 4]>::try_from(bytes.as_slice())
-        .map(IpAddr::from)
-        .or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from));
-    let port = u16::from_str_radix(port, 16).ok()?;
-    Some(SocketAddr::new(address.ok()?.to_canonical(), port))
+    Ok(listeners.iter().map(|address| SocketAddr::new(address.ip().to_canonical(), address.port())).collect())
 }
 
 /// The root directory of a process in a container.
@@ -116,7 +98,7 @@ impl ContainerRoot {
         let inode = ns.inode().ok()?;
         let pid = pids()
             .filter(|pid| fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.ino() == inode))
-            .min_by_key(|pid| is_pause_process(*pid))?;
+            .min_by_key(|pid| has_name(*pid, "pause"))?;
         File::open(format!("/proc/{pid}/root")).ok().map(Self)
     }
 
@@ -137,10 +119,6 @@ impl ContainerRoot {
         file.take(MAX_FILE_LEN).read_to_end(&mut bytes)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
-}
-
-fn is_pause_process(pid: u32) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "pause")
 }
 
 #[cfg(test)]

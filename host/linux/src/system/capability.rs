@@ -1,6 +1,6 @@
 //! This process's capabilities: checks them before an operation fails for lack of one, and gives up those not needed.
 
-use std::{fs, io};
+use std::io;
 
 use rustix::thread::{CapabilitySet, capabilities, remove_capability_from_bounding_set, set_capabilities};
 
@@ -45,36 +45,17 @@ pub fn keep_only_needed() -> io::Result<()> {
 
 /// Returns whether this thread has `CAP_NET_ADMIN`, which it needs to change links, addresses and routes.
 pub fn has_net_admin() -> bool {
-    has_capability(NET_ADMIN)
+    has_capability(CapabilitySet::NET_ADMIN)
 }
 
-/// Returns whether this thread has a capability, given by its number in linux/capability.h.
-pub(crate) fn has_capability(capability: u32) -> bool {
-    let status = fs::read_to_string("/proc/thread-self/status");
-    status.is_ok_and(|status| (effective(&status) >> capability) & 1 == 1)
+/// Returns whether this thread has a capability.
+pub(crate) fn has_capability(capability: CapabilitySet) -> bool {
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(capability))
 }
-
-/// Parses the effective capabilities from the text of `/proc/PID/status`; 0 if they are missing.
-fn effective(status: &str) -> u64 {
-    let hex = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    hex.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
-}
-
-/// `CAP_NET_ADMIN` in linux/capability.h.
-const NET_ADMIN: u32 = 12;
-/// `CAP_SYS_ADMIN` in linux/capability.h.
-pub(crate) const SYS_ADMIN: u32 = 21;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn effective_capabilities_are_parsed_from_proc_status() {
-        let status = "Name:\tx\nCapEff:\t0000000000001000\n";
-        assert_eq!(effective(status) >> NET_ADMIN & 1, 1);
-        assert_eq!(effective("nothing"), 0);
-    }
 
     #[test]
     #[ignore = "needs root"]

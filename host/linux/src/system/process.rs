@@ -1,13 +1,14 @@
 //! Processes: their entries in `/proc`, signals, and this process's name and limits.
 
 use std::ffi::CStr;
-use std::str::FromStr;
 use std::time::Duration;
 use std::{fs, io};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{self, SigSet, Signal};
 use nix::unistd::Pid;
+use procfs::FromRead;
+pub use procfs::process::Stat;
 
 /// The numbers of the signals that tell a process to stop.
 pub const TERMINATION_SIGNALS: [i32; 2] = [Signal::SIGTERM as i32, Signal::SIGINT as i32];
@@ -20,8 +21,7 @@ pub fn pids() -> impl Iterator<Item = u32> {
 
 /// Returns whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat_field::<char>(&stat, 3).is_some_and(|state| state != 'Z')
+    stat(pid).is_some_and(|stat| stat.state != 'Z')
 }
 
 /// Waits until a process has exited. It need not be a child.
@@ -31,12 +31,14 @@ pub async fn wait_for_exit(pid: u32) {
     }
 }
 
-/// Parses a field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in
-/// parentheses, which may hold any character.
-pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace();
-    fields.nth(number.checked_sub(3)?)?.parse().ok()
+/// Reads a process's name, state, parent and start time; `None` if it is gone or hidden.
+pub fn stat(pid: u32) -> Option<Stat> {
+    Stat::from_file(format!("/proc/{pid}/stat")).ok()
+}
+
+/// Returns whether a process runs under this name.
+pub fn has_name(pid: u32, name: &str) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm.trim_end() == name)
 }
 
 /// Parses a signal in the forms that container engines accept, such as `3`, `QUIT`, `SIGQUIT` or `SIGRTMIN+3`.
@@ -98,6 +100,17 @@ pub fn effective_user() -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stat_is_read_whatever_the_process_is_called() {
+        let named = std::thread::spawn(|| {
+            set_name(c"a) Z (c").unwrap();
+            let thread = nix::unistd::gettid().as_raw().cast_unsigned();
+            assert!(has_name(thread, "a) Z (c") && is_alive(thread));
+            assert_eq!(stat(thread).unwrap().ppid.cast_unsigned(), std::os::unix::process::parent_id());
+        });
+        named.join().unwrap();
+    }
 
     #[test]
     fn signals_are_parsed_by_number_and_by_name() {

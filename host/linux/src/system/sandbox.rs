@@ -22,9 +22,10 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getegid, geteuid, sethostname, setsid};
+use rustix::thread::CapabilitySet;
 use thiserror::Error;
 
-use crate::system::capability::{SYS_ADMIN, has_capability};
+use crate::system::capability::has_capability;
 
 weft_wire::labelled! {
     /// A kind of namespace, in the order to join them: the user namespace gives the right to join the rest.
@@ -329,7 +330,7 @@ pub fn user_id() -> u32 {
 /// Returns whether this thread has `CAP_SYS_ADMIN`, with which it can create namespaces and mounts without a user
 /// namespace.
 pub fn has_sys_admin() -> bool {
-    has_capability(SYS_ADMIN)
+    has_capability(CapabilitySet::SYS_ADMIN)
 }
 
 #[cfg(test)]
