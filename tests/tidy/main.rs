@@ -35,7 +35,7 @@ fn sources_have_no_unfinished_work_markers_or_unexplained_ignored_tests() {
     for path in sources() {
         let text = fs::read_to_string(&path).unwrap();
         for (number, line) in text.lines().enumerate() {
-            let reason = line.trim().strip_prefix("#[ign\u{6f}re = \"").and_then(|rest| rest.strip_suffix("\"]"));
+            let reason = line.trim().strip_circumfix("#[ign\u{6f}re = \"", "\"]");
             // `cargo xtask docker-bench` runs the measurement, and `cargo xtask test` refuses a need that it does not
             // know.
             let is_run_by_xtask =

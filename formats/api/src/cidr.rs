@@ -125,7 +125,7 @@ fn parse_address_and_prefix(text: &str) -> Option<(IpAddr, u8)> {
     }
 
     let addr = addr.trim();
-    let addr = match addr.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+    let addr = match addr.strip_circumfix('[', ']') {
         Some(inner) => IpAddr::V6(inner.parse().ok()?),
         None => addr.parse().ok()?,
     };

@@ -42,7 +42,7 @@ pub fn trimmed(text: &str) -> &str {
 pub fn unquoted(text: &str) -> &str {
     let text = trimmed(text);
     for quote in ['"', '\''] {
-        if let Some(inner) = text.strip_prefix(quote).and_then(|rest| rest.strip_suffix(quote))
+        if let Some(inner) = text.strip_circumfix(quote, quote)
             && !inner.contains(quote)
         {
             return trimmed(inner);
@@ -81,7 +81,7 @@ pub fn listed(text: &str) -> impl Iterator<Item = &str> {
 
 /// Strips the brackets of a JSON or YAML list, but not those of an IPv6 address.
 fn strip_list_brackets(text: &str) -> &str {
-    let Some(inner) = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) else {
+    let Some(inner) = text.strip_circumfix('[', ']') else {
         return text;
     };
     let is_address = inner.contains(':') && !inner.contains([',', ';', '/', '"', '\'', ' ']);

@@ -178,11 +178,7 @@ impl Writer {
 
 /// Truncates a text to at most `max` bytes, at a character boundary.
 pub fn truncate_text(text: &str, max: usize) -> &str {
-    let mut end = text.len().min(max);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.get(..end).unwrap_or_default()
+    &text[..text.floor_char_boundary(max)]
 }
 
 #[cfg(test)]

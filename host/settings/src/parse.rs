@@ -259,7 +259,7 @@ fn endpoint(text: &str) -> Option<(IpAddr, Option<u16>)> {
     if let Ok(with_port) = text.parse::<SocketAddr>() {
         return Some((with_port.ip(), Some(with_port.port())));
     }
-    let inner = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let inner = text.strip_circumfix('[', ']');
     let ip = inner.unwrap_or(text).parse().ok()?;
     Some((ip, None))
 }

@@ -283,7 +283,7 @@ fn verdict(lab: &Lab, host: &str) -> Result<Vec<Problem>, String> {
     let page = problems_in(&lab.task(host, &["http-get", "127.0.0.1:6782", "/status/brief"]).concat(), "problems");
     let metrics = metrics(lab, host);
     let counted: BTreeSet<&str> =
-        metrics.keys().filter_map(|key| key.strip_prefix("weft_problems{code=\"")?.strip_suffix("\"}")).collect();
+        metrics.keys().filter_map(|key| key.strip_circumfix("weft_problems{code=\"", "\"}")).collect();
     for list in [&found, &status, &page] {
         ensure(
             list.iter().map(|problem| problem.code.as_str()).collect::<BTreeSet<_>>() == counted,

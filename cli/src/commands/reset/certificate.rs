@@ -98,7 +98,7 @@ pub(super) fn keep_keys(state_dir: &Path, membership: Option<&Membership>) -> an
 /// Returns whether a file is named `cloned-SECONDS.json`, like a state that was set aside as another host's.
 fn is_cloned_state(entry: &fs::DirEntry) -> bool {
     let name = entry.file_name();
-    let seconds = name.to_str().and_then(|name| name.strip_prefix("cloned-")?.strip_suffix(".json"));
+    let seconds = name.to_str().and_then(|name| name.strip_circumfix("cloned-", ".json"));
     seconds.is_some_and(|seconds| seconds.parse::<i64>().is_ok())
 }
 

@@ -1,13 +1,11 @@
 //! Reading, deleting, replacing and locking files.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::SystemTime;
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use weft_api::values::decoded;
 
 /// The size limit of a file with settings, a password, a key or certificates, in bytes.
@@ -113,19 +111,19 @@ pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
 
 /// Takes the exclusive `flock` of a file, until it is closed. Returns false if somebody else holds a lock on it.
 pub fn try_lock(file: &File) -> io::Result<bool> {
-    try_flock(file, FlockOperation::NonBlockingLockExclusive)
+    is_locked(file.try_lock())
 }
 
 /// Takes a shared `flock` of a file, until it is closed. Returns false if somebody else holds the exclusive one.
 pub fn try_lock_shared(file: &File) -> io::Result<bool> {
-    try_flock(file, FlockOperation::NonBlockingLockShared)
+    is_locked(file.try_lock_shared())
 }
 
-fn try_flock(file: &File, operation: FlockOperation) -> io::Result<bool> {
-    match flock(file, operation) {
+fn is_locked(attempt: Result<(), TryLockError>) -> io::Result<bool> {
+    match attempt {
         Ok(()) => Ok(true),
-        Err(Errno::WOULDBLOCK) => Ok(false),
-        Err(errno) => Err(errno.into()),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
