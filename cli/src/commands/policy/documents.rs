@@ -134,6 +134,8 @@ fn options(max_values: usize) -> Options {
         // Otherwise the label `no` would be false.
         strict_booleans: true,
         allow_numeric_underscores: false,
+        // Kubernetes reads `010` as 8, and YAML 1.2 as 10.
+        leading_zero_numbers_as_strings: true,
         lowercase_radix_prefixes_only: true,
         // JSON has null for infinity, which as a port would allow all ports.
         non_finite_float_policy: NonFiniteFloatPolicy::AsString,
@@ -316,7 +318,7 @@ mod tests {
     #[test]
     fn scalars_are_read_by_the_rules_of_yaml_1_2() {
         let text = "[no, on, y, true, ~, 0x10, 010, -1, 1.5, 1_000, 80:80, .inf, !!str 80]";
-        let expected = json!(["no", "on", "y", true, null, 16, 10, -1, 1.5, "1_000", "80:80", ".inf", "80"]);
+        let expected = json!(["no", "on", "y", true, null, 16, "010", -1, 1.5, "1_000", "80:80", ".inf", "80"]);
         assert_eq!(values(text).unwrap(), [expected]);
         assert!(values("a: !other 1").is_err());
     }
