@@ -176,8 +176,7 @@ pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
     let journal = Command::new("journalctl")
         .args(["--output=cat", "--unit", unit, &since])
         .output()
-        .map(|output| output.stdout)
-        .unwrap_or_default();
+        .map_or_default(|output| output.stdout);
     let journal = String::from_utf8_lossy(&journal);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let router_error =

@@ -99,7 +99,7 @@ pub(crate) fn unambiguous(services: &[&ProjectService]) -> Option<Vec<IpAddr>> {
         [only] => Some(only),
         _ => services.iter().find(|service| service.project.is_empty()),
     };
-    Some(chosen.map(|service| service.meaning.all()).unwrap_or_default())
+    Some(chosen.map_or_default(|service| service.meaning.all()))
 }
 
 impl FromIterator<(Name, FixedName)> for FixedNames {

@@ -29,7 +29,7 @@ pub(crate) const MAX_STORE_BYTES: usize = 128 << 20;
 const KEY_COST: usize = 200;
 /// The time for which tombstones and unreachable peers are remembered, so that peers cut off for less only
 /// need the differences.
-pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(5 * 60);
+pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
 /// The entries of all known runs, including our own.
 #[derive(Debug, Default)]

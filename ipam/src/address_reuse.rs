@@ -19,7 +19,7 @@ use crate::addr::{Addr, Span};
 
 /// The time after a router's restart in which every freed address stays reusable on this host, even without a lease.
 /// Ten minutes leave a container engine time to restart its containers after a boot.
-pub(crate) const ADDRESS_REUSE_WINDOW_AFTER_RESTART: Duration = Duration::from_secs(600);
+pub(crate) const ADDRESS_REUSE_WINDOW_AFTER_RESTART: Duration = Duration::from_mins(10);
 
 /// The maximum number of freed addresses that are remembered in order to be reused last: as many as a /16 has.
 /// Older ones are treated as never used.

@@ -25,10 +25,10 @@ impl LeaseTimes {
     /// by up to a factor of two; see `docs/internals/ipam-protocol.md`.
     pub const DEFAULT: Self = Self {
         ack: Duration::from_secs(10),
-        lease: Duration::from_secs(12 * 3600),
-        takeover: Duration::from_secs(24 * 3600),
-        quarantine: Duration::from_secs(7 * 24 * 3600),
-        probation: Duration::from_secs(3600),
+        lease: Duration::from_hours(12),
+        takeover: Duration::from_hours(24),
+        quarantine: Duration::from_hours(7 * 24),
+        probation: Duration::from_hours(1),
     };
 }
 

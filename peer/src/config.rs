@@ -263,7 +263,7 @@ impl Config {
             let ranges: Vec<_> = pools.iter().map(Subnet::to_string).collect();
             let subnet = default_subnets.iter().find(|subnet| !pools.contains(subnet));
             values.insert(NetworkSettings::RANGES.to_owned(), ranges.join(","));
-            values.insert(NetworkSettings::SUBNET.to_owned(), subnet.map(Subnet::to_string).unwrap_or_default());
+            values.insert(NetworkSettings::SUBNET.to_owned(), subnet.map_or_default(Subnet::to_string));
         }
         if let Some(dns) = &self.dns {
             values.insert(NetworkSettings::DOMAIN.to_owned(), dns.domain.to_string());

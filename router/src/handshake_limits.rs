@@ -29,7 +29,7 @@ const WRONG_PASSWORD_WINDOW: Duration = Duration::from_secs(60);
 /// The time for which a locked-out address is not answered.
 pub(crate) const LOCKOUT_TIME: Duration = Duration::from_secs(30);
 /// The time for which an address that a peer has connected from is exempt from lockouts.
-const PEER_ADDRESS_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const PEER_ADDRESS_LIFETIME: Duration = Duration::from_hours(24);
 /// The maximum number of addresses tracked. The least recently seen is evicted, and those of peers last.
 const MAX_TRACKED_ADDRESSES: usize = 1024;
 

@@ -122,7 +122,7 @@ impl Keys {
 /// The mean time for which a session key is used; each rotation has a jitter of ±5%.
 const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(120);
 /// The age of a key at which a connection ends whose peer does not complete a key exchange.
-const MAX_KEY_AGE: Duration = Duration::from_secs(300);
+const MAX_KEY_AGE: Duration = Duration::from_mins(5);
 /// The time for which a receiving key stays valid after its successor was offered. No key is renewed sooner than this.
 const OLD_KEY_LIFETIME: Duration = Duration::from_secs(10);
 

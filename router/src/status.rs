@@ -71,7 +71,7 @@ impl ConnectionStatus {
     /// Returns the text of the reason; empty if there is none.
     #[cfg(test)]
     pub(crate) fn info(&self) -> String {
-        self.reason.as_ref().map(Reason::to_string).unwrap_or_default()
+        self.reason.as_ref().map_or_default(Reason::to_string)
     }
 }
 

@@ -211,8 +211,7 @@ fn describe(trust: &Trust, roster: &Roster) -> String {
         let id = &invitation.id;
         let uses = if invitation.reusable { "reusable" } else { "for one host" };
         let ephemeral = if roster.ephemeral_invitations.contains(id) { ", ephemeral" } else { "" };
-        let scope =
-            roster.invitation_scopes.get(id).map(|scope| format!(", scope {}", scope.join(","))).unwrap_or_default();
+        let scope = roster.invitation_scopes.get(id).map_or_default(|scope| format!(", scope {}", scope.join(",")));
         let remaining = span(invitation.expires.saturating_sub(now));
         rows.push(("Invitation:", format!("{id}  {uses}{ephemeral}{scope}, expires in {remaining}")));
     }

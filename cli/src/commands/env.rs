@@ -59,7 +59,7 @@ pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &En
 pub(super) async fn config(caller: &mut Caller) -> CommandResult {
     let env = env(caller.client.socket(), false).await?;
     let host = env.variables.get("DOCKER_HOST").cloned().flatten();
-    caller.show(&env.variables, |_| host.map(|host| format!("-H={host}")).unwrap_or_default())
+    caller.show(&env.variables, |_| host.map_or_default(|host| format!("-H={host}")))
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> CommandResult {

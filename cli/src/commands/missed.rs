@@ -23,7 +23,7 @@ pub(super) struct MissedHosts {
 impl MissedHosts {
     /// Finds the missed hosts in the router's status. Finds none if the call fails: the command's own call reports that.
     pub(super) async fn find(client: &Client) -> Self {
-        client.status().await.as_ref().map(Self::of).unwrap_or_default()
+        client.status().await.as_ref().map_or_default(Self::of)
     }
 
     fn of(report: &Report) -> Self {

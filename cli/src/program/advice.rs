@@ -38,7 +38,7 @@ fn every_command_in_messages_and_docs_parses() {
 fn every_command_has_an_example_that_parses() {
     let definition = Weft::command();
     for command in definition.get_subcommands().filter(|c| !c.is_hide_set()) {
-        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let help = command.get_after_help().map_or_default(ToString::to_string);
         let name = command.get_name();
         let (_, examples) = help.split_once("Example").expect(name);
         for line in examples.lines().skip(1) {

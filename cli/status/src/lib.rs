@@ -388,7 +388,7 @@ fn closed_connection_info(connection: &Connection) -> String {
         // The peer that dialled us may reconnect; we do not know its address.
         (None, false, _) => String::new(),
     };
-    let peer = other_end(connection).map(|peer| peer + " ").unwrap_or_default();
+    let peer = other_end(connection).map_or_default(|peer| peer + " ");
     format!("{peer}{}{retry}", connection.info)
 }
 
@@ -403,7 +403,7 @@ fn peer_line(peer: &Peer, peers: &[Peer], paint: Paint) -> String {
         Reach::Us | Reach::Direct => who,
         Reach::Via(hop) => {
             let known = peers.iter().find(|peer| peer.name == hop);
-            let nickname = known.map(|peer| peer.nickname.as_str()).unwrap_or_default();
+            let nickname = known.map_or_default(|peer| peer.nickname.as_str());
             format!("{who} via {}", name_and_nickname(&hop, nickname))
         }
         Reach::Unreachable => format!("{who} {}", paint.bad("unreachable")),

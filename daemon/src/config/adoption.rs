@@ -46,7 +46,7 @@ pub fn inherit(settings: &mut Settings) -> bool {
     let certified = crate::state::peek(dir).filter(|state| state.trust.is_some());
     let is_certified = certified.is_some();
     let last = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume);
-    let mut network = last.map(Launched::into_settings).unwrap_or_default();
+    let mut network = last.map_or_default(Launched::into_settings);
     // The state wins: it may have been restored beside the record of another launch, or without one.
     network.extend(certified.into_iter().flat_map(|state| state.network_settings));
     if !network.is_empty() {

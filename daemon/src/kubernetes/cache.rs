@@ -77,7 +77,7 @@ impl SavedPolicy {
         let namespace = self.manifest.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or_default();
         let name = self.manifest.pointer("/metadata/name")?.as_str()?;
         let key = (namespace.to_owned(), name.to_owned());
-        let spec = self.manifest.get_mut("spec").map(Value::take).unwrap_or_default();
+        let spec = self.manifest.get_mut("spec").map_or_default(Value::take);
         let policy = read_policy(key.clone(), spec, self.since)?;
         Some((key, policy))
     }

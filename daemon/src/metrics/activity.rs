@@ -34,7 +34,7 @@ pub(super) fn traffic(page: &mut Page, all: &[ContainerTraffic]) {
 
 fn counter(page: &mut Page, all: &[ContainerTraffic], name: &str, help: &str, value: fn(&ContainerTraffic) -> u64) {
     let series = all.iter().map(|totals| {
-        let address = totals.addresses.first().map(ToString::to_string).unwrap_or_default();
+        let address = totals.addresses.first().map_or_default(ToString::to_string);
         (vec![("name", totals.name.clone()), ("address", address)], value(totals))
     });
     page.labelled_counters(name, help, series);

@@ -96,7 +96,7 @@ fn edited(
     dir: &Path,
     operator: &mut impl Operator,
 ) -> anyhow::Result<Option<State>> {
-    let known = before.map(check::problems).unwrap_or_default();
+    let known = before.map_or_default(check::problems);
     let (mut text, mut complaints) = match before {
         Some(state) => {
             let nicknames = stored_nicknames(state);

@@ -136,7 +136,7 @@ impl<'a> Recovery<'a> {
         let RecoveredContainer { mut binding, links, allocations, has_engine } = recovered;
         let before = self.state.bindings.iter().find(|known| known.port == binding.port).cloned();
         let same = before.as_ref().filter(|known| known.mac == binding.mac);
-        let known = same.map(|known| known.addresses.clone()).unwrap_or_default();
+        let known = same.map_or_default(|known| known.addresses.clone());
         if let Some(same) = same {
             if binding.addresses.iter().all(|addr| known.contains(addr)) {
                 return;

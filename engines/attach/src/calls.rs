@@ -33,5 +33,5 @@ pub(crate) fn ignore_not_found(result: Result<(), CallError>) -> Result<(), Call
 
 /// Returns the router's hint in parentheses, to follow an error's text; empty if there is none.
 pub fn hint(error: &CallError) -> String {
-    error.hint().map(|hint| format!(" ({hint})")).unwrap_or_default()
+    error.hint().map_or_default(|hint| format!(" ({hint})"))
 }

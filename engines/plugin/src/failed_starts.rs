@@ -96,7 +96,7 @@ impl FailedStarts {
 }
 
 /// The first and the longest pause after a container that could not be started.
-const BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(10), Duration::from_secs(300));
+const BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(10), Duration::from_mins(5));
 
 #[cfg(test)]
 mod tests {

@@ -76,7 +76,7 @@ impl Shared {
 
     fn send_on(&self, lane: Lane, train: &[u8], size: usize, path: UdpPath) -> SendOutcome {
         let socket = self.lanes.get(usize::from(lane.number()));
-        socket.map(|socket| send_train(socket, train, size, path)).unwrap_or_default()
+        socket.map_or_default(|socket| send_train(socket, train, size, path))
     }
 
     /// Seals and sends a message that is no longer than a heartbeat.

@@ -133,7 +133,7 @@ impl Value {
 
     /// Parses the value of a setting that has a default.
     pub(crate) fn one<T, E: Display>(&self, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, SettingsError> {
-        self.parse(self.items.first().map(OsString::as_os_str).unwrap_or_default(), parse)
+        self.parse(self.items.first().map_or_default(OsString::as_os_str), parse)
     }
 
     pub(crate) fn optional<T, E: Display>(

@@ -282,7 +282,7 @@ impl Allocator {
     /// Returns whether we own an address of a subnet that we could give out if we had a lease.
     fn owns_free(&self, subnet: Subnet, now: Instant) -> bool {
         let us = self.replica.config.us;
-        let own = self.replica.ring.as_ref().map(|ring| ring.owned_by(us)).unwrap_or_default();
+        let own = self.replica.ring.as_ref().map_or_default(|ring| ring.owned_by(us));
         let claimed = self.settling.claimed_by_others(&self.replica, now);
         self.replica.allocations.pick(us, &own, subnet, &claimed).is_some()
     }

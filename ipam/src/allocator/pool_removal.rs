@@ -26,13 +26,13 @@ use crate::digest::Digest;
 use crate::message::Message;
 
 /// The time after its last use at which a pool is removed. A day lets a network be recreated without a new bootstrap.
-const UNUSED_POOL_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const UNUSED_POOL_LIFETIME: Duration = Duration::from_hours(24);
 /// The shorter time after which an unused pool is removed if it has no ring, or while there are many pools.
-const SHORT_UNUSED_POOL_LIFETIME: Duration = Duration::from_secs(600);
+const SHORT_UNUSED_POOL_LIFETIME: Duration = Duration::from_mins(10);
 /// The time that the other peers have to answer a removal request. A peer that stays silent prevents the removal.
 const POOL_REMOVAL_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a removal is proposed again after a peer needed the pool or did not answer.
-const POOL_REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(3600);
+const POOL_REMOVAL_RETRY_DELAY: Duration = Duration::from_hours(1);
 
 /// The nonce that asks whether a pool may be removed because it has long been unused.
 const MAY_REMOVE: u32 = u32::MAX;

@@ -199,7 +199,7 @@ impl Allocator {
             pool: self.replica.config.pool,
             default_subnet: self.replica.config.default_subnet,
             ring: ring.map(Ring::id),
-            founders: ring.map(|ring| ring.founders().to_vec()).unwrap_or_default(),
+            founders: ring.map_or_default(|ring| ring.founders().to_vec()),
             owners: self.owners(),
             active: self.replica.allocations.active(),
             ranges: ring.map_or(0, |ring| ring.entries().len()),
@@ -251,7 +251,7 @@ impl Allocator {
 
     fn owners(&self) -> Vec<Owner> {
         let us = self.replica.config.us;
-        let owners = self.replica.ring.as_ref().map(Ring::owners).unwrap_or_default();
+        let owners = self.replica.ring.as_ref().map_or_default(Ring::owners);
         // Floats are only for printing. A pool's size is a power of two, so it is exact.
         let size = self.replica.config.pool.size() as f64;
         let mut owners: Vec<_> = owners

@@ -348,7 +348,7 @@ impl TakeoverConsensus {
             return true;
         }
 
-        let owners = replica.ring.as_ref().map(|ring| ring.owners_within(&decision.ranges())).unwrap_or_default();
+        let owners = replica.ring.as_ref().map_or_default(|ring| ring.owners_within(&decision.ranges()));
         let takes_live_peer = decision.taken.iter().any(|peer| replica.is_live(*peer));
         let takes_from_other_owner = !owners.is_subset(&decision.taken);
         let takeover_delay = replica.config.times.takeover;

@@ -615,8 +615,8 @@ impl Cluster {
     /// them.
     fn check_sent(&self, n: usize, bytes: &[u8]) {
         let disk = self.peers[n].disk.as_ref();
-        let acceptor = disk.map(|saved| saved.acceptor.clone()).unwrap_or_default();
-        let votes = disk.map(|saved| saved.votes.clone()).unwrap_or_default();
+        let acceptor = disk.map_or_default(|saved| saved.acceptor.clone());
+        let votes = disk.map_or_default(|saved| saved.votes.clone());
         let promised = votes.acceptor.promised;
         let accepted = votes.acceptor.accepted.map(|(ballot, _)| ballot);
         let saved_number = votes.about.map_or(0, |(_, number)| number);

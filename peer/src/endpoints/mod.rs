@@ -325,7 +325,7 @@ impl Endpoints {
 
     /// Returns the engines' ports that are too old to belong to a starting container.
     pub(crate) fn settled_ports(&self) -> BTreeSet<String> {
-        self.ports.as_ref().map(|ports| ports.settled.clone()).unwrap_or_default()
+        self.ports.as_ref().map_or_default(|ports| ports.settled.clone())
     }
 
     /// Returns whether a container's engine has yet to report its labels.

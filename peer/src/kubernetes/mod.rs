@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     pub(crate) fn namespaces(&self) -> Arc<Namespaces> {
-        self.view.as_ref().map(|view| view.namespaces.clone()).unwrap_or_default()
+        self.view.as_ref().map_or_default(|view| view.namespaces.clone())
     }
 
     /// Refuses to allocate too early. A peer unaware of other nodes would create its own ring, and when two rings meet,

@@ -67,7 +67,7 @@ impl Pool {
     /// Converts a saved pool to its readable form.
     pub fn new(saved: SavedPool) -> Self {
         let mut ring = saved.ring;
-        let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries)).unwrap_or_default();
+        let entries = ring.as_mut().map_or_default(|ring| std::mem::take(&mut ring.entries));
         let lasts = last_addresses(entries.iter().map(|(first, _)| *first), saved.pool);
         let ranges =
             entries.iter().zip(lasts).map(|((first, entry), last)| Range { first: *first, last, entry: *entry });

@@ -339,7 +339,7 @@ impl<'a> Status<'a> {
 
     /// Returns the options with which a container was attached, for attaching it again after a restart.
     pub fn attachments(&self, container: &ContainerId) -> restart::Attachments {
-        self.containers.endpoints.get(container.as_str()).map(Endpoint::at_restart).unwrap_or_default()
+        self.containers.endpoints.get(container.as_str()).map_or_default(Endpoint::at_restart)
     }
 
     /// Returns the neighbours that need the floods of each network but the default one.

@@ -234,7 +234,7 @@ impl Status<'_> {
             peers.push(out::Peer {
                 name,
                 nickname: nicknames.get(&name).cloned().unwrap_or_default(),
-                uid: info.map(|info| info.uid.to_string()).unwrap_or_default(),
+                uid: info.map_or_default(|info| info.uid.to_string()),
                 version: info.map(|info| info.version.clone()),
                 links: peer_links.collect(),
                 reachable: self.mesh.reach(name),

@@ -58,7 +58,7 @@ impl Failures {
 /// The maximum number of failures that are kept; the oldest is dropped.
 const MAX_FAILURES: usize = 64;
 /// The time for which the status shows a failed inbound connection.
-const FAILURE_RETENTION: Duration = Duration::from_secs(300);
+const FAILURE_RETENTION: Duration = Duration::from_mins(5);
 
 #[cfg(test)]
 mod tests {

@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(taken(start), 256);
         assert_eq!(taken(start + Duration::from_secs(1)), 30);
         assert_eq!(taken(start + Duration::from_millis(1099)), 0);
-        assert_eq!(taken(start + Duration::from_secs(3600)), 256);
+        assert_eq!(taken(start + Duration::from_hours(1)), 256);
     }
 
     #[test]

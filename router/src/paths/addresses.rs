@@ -198,7 +198,7 @@ const MAX_OBSERVED_ADDRESSES: usize = 4;
 /// The most learned paths to one neighbour, apart from the path in use.
 const MAX_LEARNED_PATHS: usize = 6;
 /// The time for which a learned path is kept while it does not answer and the neighbour does not probe it.
-const LEARNED_PATH_LIFETIME: Duration = Duration::from_secs(5 * 60);
+const LEARNED_PATH_LIFETIME: Duration = Duration::from_mins(5);
 /// A neighbour whose requests follow each other within this time is measuring the path.
 const MAX_MEASURING_INTERVAL: Duration = Duration::from_secs(1);
 /// The distance between the first MTU probe numbers of two paths. One path needs years to use so many numbers.

@@ -45,6 +45,6 @@ impl HoldDown {
 /// The length of a hold-down that follows no relapse.
 const MIN_HOLD_DOWN: Duration = Duration::from_secs(15);
 /// The longest hold-down, which is reached after six relapses in a row.
-const MAX_HOLD_DOWN: Duration = Duration::from_secs(16 * 60);
+const MAX_HOLD_DOWN: Duration = Duration::from_mins(16);
 /// A hold-down that begins within this time after a recovery counts as a relapse.
-const HOLD_DOWN_RELAPSE_PERIOD: Duration = Duration::from_secs(10 * 60);
+const HOLD_DOWN_RELAPSE_PERIOD: Duration = Duration::from_mins(10);

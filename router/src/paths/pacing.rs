@@ -178,7 +178,7 @@ impl Paths {
             .all()
             .filter(|other| !other.is_tcp() && other.address.ip() == path.address.ip())
             .find(|other| other.liveness.is_alive() && !other.plan.is_resting());
-        path_cost(udp_path.map(Path::least_delay).unwrap_or_default(), Loss::Tolerable, true)
+        path_cost(udp_path.map_or_default(Path::least_delay), Loss::Tolerable, true)
     }
 
     /// Returns when to open a path's stream, if it is closed and we can open it.
@@ -238,6 +238,6 @@ const URGENT_STREAM_REOPEN_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between attempts to open a data stream on an idle link, to check whether TCP still passes.
 const TCP_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between attempts to open a data stream on an idle link.
-const IDLE_STREAM_REOPEN_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const IDLE_STREAM_REOPEN_INTERVAL: Duration = Duration::from_mins(10);
 /// The interval between attempts to open a data stream on an idle metered link.
-const METERED_STREAM_REOPEN_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const METERED_STREAM_REOPEN_INTERVAL: Duration = Duration::from_hours(1);

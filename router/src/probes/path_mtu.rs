@@ -438,7 +438,7 @@ mod tests {
     #[test]
     fn the_size_in_use_is_confirmed_every_ten_seconds() {
         let mut sim = SimulatedPath::new(1472);
-        sim.run(Duration::from_secs(3600));
+        sim.run(Duration::from_hours(1));
         let count = sim.probed_sizes.len();
         assert!((300..=361).contains(&count), "{count}");
         assert_eq!(sim.mtu.limit(), USEFUL_SIZE);

@@ -102,7 +102,7 @@ impl Router {
 
     /// Makes `conn` the peer's connection in place of `old`, which is refused.
     pub(super) fn replace(&mut self, old: ConnId, conn: ConnId, now: Instant) {
-        let inherited = self.conns.links.up(old).map(InheritedState::of).unwrap_or_default();
+        let inherited = self.conns.links.up(old).map_or_default(InheritedState::of);
         // The old connection is unlisted first, so that closing it does not disconnect the peer.
         self.conns.peers.retain(|_, active| *active != old);
         self.install(conn, inherited, now);

@@ -31,7 +31,7 @@ impl NetworkSettings {
     /// Builds our introduction; `None` if it would be empty.
     pub(super) fn introduction(&self, member: Option<&Member>) -> Option<Introduction> {
         let introduction = Introduction {
-            certificate: member.map(|member| member.certificate.emit()).unwrap_or_default(),
+            certificate: member.map_or_default(|member| member.certificate.emit()),
             settings: self.values.clone().into_iter().collect(),
         };
         if introduction == Introduction::default() { None } else { Some(introduction) }

@@ -100,7 +100,7 @@ impl Router {
     /// Returns the paths to a neighbour, the one in use first; none if the peer is no neighbour.
     pub fn paths_to(&self, peer: PeerName, now: Instant) -> Vec<PathStatus> {
         let up = self.conns.peers.get(&peer).and_then(|conn| self.conns.links.up(*conn));
-        up.filter(|up| up.announced).map(|up| up.paths.statuses(now)).unwrap_or_default()
+        up.filter(|up| up.announced).map_or_default(|up| up.paths.statuses(now))
     }
 
     /// Returns the neighbours to which as little as possible is to be sent, since they or we are metered.

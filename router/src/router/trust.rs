@@ -31,7 +31,7 @@ const SIGNED: u8 = b'!';
 /// The bytes that a signature adds to a message. A seal adds fewer.
 pub(super) const SIGNED_LEN: usize = 65;
 /// The time for which a key for relayed frames is used for sending. Each new one is gossiped to all hosts.
-const RELAY_KEY_LIFETIME: Duration = Duration::from_secs(3600);
+const RELAY_KEY_LIFETIME: Duration = Duration::from_hours(1);
 /// The time for which frames without a tunnel are still accepted after a conversion has ended, since hosts learn of
 /// that one by one.
 const CONVERSION_GRACE: Duration = Duration::from_secs(5);

@@ -56,9 +56,9 @@ const DROP_BACKEND_REFUSALS_FOR: Duration = Duration::from_secs(10);
 const MAX_ACCEPTING_BACKENDS: u32 = 65_536;
 
 /// The time for which a container's table remembers that it has used a service. `nft` cannot load a much longer one.
-pub const USE_MEMORY: Duration = Duration::from_secs(20 * 24 * 3600);
+pub const USE_MEMORY: Duration = Duration::from_hours(480);
 /// The time for which a container's table remembers an unanswered connection: longer than the kernel tracks one.
-const UNANSWERED_MEMORY: Duration = Duration::from_secs(600);
+const UNANSWERED_MEMORY: Duration = Duration::from_mins(10);
 /// The most elements of the sets in which a container's table records its flows: far more than there can be services.
 const MAX_RECORDS: u32 = 65_536;
 

@@ -21,7 +21,7 @@ impl Frontend for Commands {
             Some("targets") => Some(status::targets(&router.targets)),
             Some("connections") => Some(weave::status::connections(&router.connections)),
             Some("peers") => Some(status::peers(&router.peers, Paint::Plain)),
-            Some("dns") => Some(report.dns.as_ref().map(status::names).unwrap_or_default()),
+            Some("dns") => Some(report.dns.as_ref().map_or_default(status::names)),
             Some("ipam") => Some(weave::status::ipam(report)),
             Some(_) => None,
         }

@@ -62,7 +62,7 @@ impl Document {
         let mut lines =
             self.lines.parts.into_iter().find(|(part, _)| *part == step).into_iter().flat_map(|(_, items)| items.parts);
         let items = self.value.get_mut("items").and_then(Value::as_array_mut);
-        for value in items.map(std::mem::take).unwrap_or_default() {
+        for value in items.map_or_default(std::mem::take) {
             let lines = lines.next().map(|(_, lines)| lines).unwrap_or(Lines::at(self.lines.first));
             let file = self.file.clone();
             Self { value, file, offset: self.offset, lines }.unpack(all)?;

@@ -29,7 +29,7 @@ impl Membership {
         Some(Self {
             certificate: trust.get("certificate")?.as_str()?.parse().ok()?,
             has_key: network_key(&trust).is_some(),
-            roster: client.roster().await.map(|roster| roster.hosts).unwrap_or_default(),
+            roster: client.roster().await.map_or_default(|roster| roster.hosts),
         })
     }
 

@@ -167,7 +167,7 @@ async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRe
         FlowKind::Ping | FlowKind::Arp => None,
     };
     let tested = client.test_policies(&TestPolicies { from, to, port }).await;
-    let denied = tested.map(|tested| tested.denied).unwrap_or_default();
+    let denied = tested.map_or_default(|tested| tested.denied);
     let is_inside = names.report.all_pools().any(|pool| pool.range.contains(to));
     seen.why = Some(if !denied.is_empty() && flow.protocol != FlowKind::Arp {
         policy::verdict(&denied)

@@ -13,7 +13,7 @@ use super::{job, tell};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The wait for a container that is created, and so waits for dependencies of its own, unless those have failed.
-const CREATED_TIMEOUT: Duration = Duration::from_secs(600);
+const CREATED_TIMEOUT: Duration = Duration::from_mins(10);
 
 weft_wire::labelled! {
     /// What must be true of a service.

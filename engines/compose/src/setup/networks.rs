@@ -73,7 +73,7 @@ impl Networks {
     }
 
     fn subnets_of(&self, name: &str) -> Vec<Cidr> {
-        self.0.get(name).map(|definition| definition.subnets.clone()).unwrap_or_default()
+        self.0.get(name).map_or_default(|definition| definition.subnets.clone())
     }
 
     fn mtu(&self) -> Option<u16> {

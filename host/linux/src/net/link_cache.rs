@@ -122,7 +122,7 @@ mod tests {
     #[ignore = "needs root"]
     fn a_refresh_dumps_all_links_again_only_after_lost_notifications() {
         in_namespace(async |netlink, _| {
-            let mut cache = LinkCache::new(0, Duration::from_secs(3600));
+            let mut cache = LinkCache::new(0, Duration::from_hours(1));
             assert!(cache.refresh(&netlink).await.unwrap());
             for name in ["a", "b"] {
                 netlink.add_bridge(name).await.unwrap();

@@ -47,7 +47,7 @@ const IMMEDIATE_REPAIRS: u32 = 8;
 /// The first delay between repairs. It doubles with each further repair.
 const FIRST_REPAIR_DELAY: Duration = Duration::from_secs(2);
 /// The longest delay between two repairs of the same thing.
-const MAX_REPAIR_DELAY: Duration = Duration::from_secs(300);
+const MAX_REPAIR_DELAY: Duration = Duration::from_mins(5);
 /// The time after the end of its last delay at which a repair is forgotten.
 const REPAIR_HISTORY_LIFETIME: Duration = Duration::from_secs(60);
 

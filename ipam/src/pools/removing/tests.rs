@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::*;
 use crate::{Addr, BootstrapMode, ContainerId, LeaseTimes, PoolsConfig, SafetyRules};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 struct Net {
     peers: Vec<Pools>,

@@ -453,7 +453,7 @@ pub const MAX_MACS_PER_LOCATION: usize = 1024;
 pub const MAX_CLAIMS_PER_LOCATION: usize = 2 * MAX_MACS_PER_LOCATION;
 /// The time after which an unclaimed MAC that has sent nothing is removed. It is twice that of a Linux bridge, because
 /// a host may be silent for longer than its neighbours' ARP entries live.
-pub const MAC_AGEING_TIME: Duration = Duration::from_secs(600);
+pub const MAC_AGEING_TIME: Duration = Duration::from_mins(10);
 
 #[cfg(test)]
 mod tests {

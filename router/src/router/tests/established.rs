@@ -366,7 +366,7 @@ fn an_idle_router_wakes_a_few_times_a_second_and_names_its_timers() {
     net.run_secs(60);
     let mut reasons = BTreeSet::new();
     let mut woken = 0;
-    let end = net.now + Duration::from_secs(300);
+    let end = net.now + Duration::from_mins(5);
     while let Some((at, why)) = net.nodes[0].router.poll_timeout().filter(|(at, _)| *at < end) {
         reasons.insert(why);
         woken += 1;

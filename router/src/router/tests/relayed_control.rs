@@ -42,7 +42,7 @@ fn failed_hole_punching_is_not_announced_and_is_retried_later() {
     let mut net = behind_nats();
     // This simulates two NATs that give each destination a port of its own.
     net.dropped_directions.extend([(1, 2), (2, 1)]);
-    net.run(Duration::from_secs(300));
+    net.run(Duration::from_mins(5));
     for (here, there) in [(1, 2), (2, 1)] {
         let name = net.nodes[there].name;
         let node = &net.nodes[here];
@@ -90,7 +90,7 @@ fn a_punched_link_outlives_its_relay_and_is_punched_again_after_its_path_fails()
     net.run(Duration::from_secs(30));
     let name = net.nodes[2].name;
     net.cut.insert((0, 1));
-    net.run(Duration::from_secs(600));
+    net.run(Duration::from_mins(10));
     assert!(net.established(1, 2));
     net.cut.insert((1, 2));
     net.run(Duration::from_secs(60));

@@ -8,7 +8,7 @@ use crate::nft::Field::{Daddr, Dport, L4proto};
 use crate::nft::{Chain, Field, Hook, Ip, Rule, Set, Type};
 
 /// The time after its last dropped frame for which a denied flow is still listed by `weft policy denied`.
-const DENIED_FLOW_LIFETIME: Duration = Duration::from_secs(3600);
+const DENIED_FLOW_LIFETIME: Duration = Duration::from_hours(1);
 /// The maximum number of denied flows that each set counts, so that a port scan cannot exhaust the kernel's memory.
 const MAX_DENIED_FLOWS: u32 = 1024;
 

@@ -35,7 +35,7 @@ impl Rotation {
             return;
         }
         self.due = Instant::now() + PASSWORD_ROTATION_INTERVAL;
-        let why = self.step(&caller.client).await.err().map(|error| error.to_string()).unwrap_or_default();
+        let why = self.step(&caller.client).await.err().map_or_default(|error| error.to_string());
         if !why.is_empty() && why != self.reported {
             caller.output.note(&format!("the Secret's password is not the only one yet: {why}"));
         }

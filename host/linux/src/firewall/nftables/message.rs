@@ -135,7 +135,7 @@ impl<'a> Attributes<'a> {
 
     pub(super) fn get(self, wanted: u16) -> Self {
         let found = self.iter().find(|(kind, _)| *kind == wanted);
-        found.map(|(_, value)| value).unwrap_or_default()
+        found.map_or_default(|(_, value)| value)
     }
 
     pub(super) fn number(self, kind: u16) -> Option<u32> {

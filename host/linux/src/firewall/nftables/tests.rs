@@ -54,7 +54,7 @@ fn blocking(ports: impl IntoIterator<Item = u16>) -> Arc<Table> {
         table.add_chain(name, Chain::new([Rule::new().eq(Dport, port).drop()]));
     }
     table.add_set("ports", map);
-    table.add_set("seen", Set::dynamic([Type::Addr(Ip::V4), Type::Port], Duration::from_secs(600), 100));
+    table.add_set("seen", Set::dynamic([Type::Addr(Ip::V4), Type::Port], Duration::from_mins(10), 100));
     let rules = [
         Rule::new().udp().update_counting("seen", [Saddr(Ip::V4), Dport]),
         Rule::new().one_of(L4proto, [6_u8, 17]).vmap(Dport, Map::named("ports")),
@@ -178,7 +178,7 @@ fn an_element_of_a_dynamic_set_is_added_once() {
     in_namespace(async |_, _| {
         fn table(names: &[&str]) -> Arc<Table> {
             let mut table = Table::new(ID);
-            let set = Set::dynamic([Type::Ifname], Duration::from_secs(600), 10);
+            let set = Set::dynamic([Type::Ifname], Duration::from_mins(10), 10);
             table.add_set("fresh", set.with_keys(names.iter().copied()));
             Arc::new(table)
         }
