@@ -155,12 +155,14 @@ impl Driver {
 
         let UsedNetwork { network, multicast } = self.network_of(&request.network).await?;
         let is_first = !has_other_endpoint && others.is_empty();
-        veth.expect_routes(is_first && multicast, network.dns.filter(|_| is_first), is_of_project).await?;
         let mut routes = Vec::new();
         if is_first {
+            veth.expect_routes(multicast, network.dns, is_of_project).await?;
             routes.extend(multicast.then(|| on_link(MULTICAST_SUBNET, 4)));
             routes.extend(network.dns.map(|dns| on_link(dns, 32)));
             routes.extend(is_of_project.then(|| on_link(Ipv4Addr::BROADCAST, 32)));
+        } else {
+            veth.expect_routes(false, None, is_of_project).await?;
         }
         // dockerd appends a number to the prefix.
         let prefix = if is_of_project { "eth" } else { IFNAME };

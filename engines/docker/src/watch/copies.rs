@@ -281,5 +281,6 @@ fn may_hold_data(path: &Path) -> bool {
 }
 
 fn macs_of(container: &ListedContainer) -> impl Iterator<Item = MacAddr> {
-    container.endpoints.iter().filter(|_| container.running).filter_map(|endpoint| endpoint.mac)
+    let endpoints = if container.running { container.endpoints.as_slice() } else { &[] };
+    endpoints.iter().filter_map(|endpoint| endpoint.mac)
 }

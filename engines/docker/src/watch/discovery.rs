@@ -41,7 +41,9 @@ fn describe(listed: &ListedContainer, inventory: &Inventory) -> DiscoveryContain
     container.name.clone_from(&listed.name);
     let local = container.local.get_or_insert_default();
     local.on_weft = inventory.plugin_endpoints(listed).map(|endpoint| endpoint.network.clone()).collect();
-    if let Some(pid) = inventory.pid_of(listed).filter(|_| listed.uses_discovery) {
+    if listed.uses_discovery
+        && let Some(pid) = inventory.pid_of(listed)
+    {
         local.namespace = fs::metadata(format!("/proc/{pid}/ns/net")).ok().map(|namespace| namespace.ino());
         let mounts = fs::read_to_string(format!("/proc/{pid}/mountinfo"));
         local.has_dead_socket = mounts.is_ok_and(|mounts| mounts.contains(&format!("{SOCKET}//deleted")));

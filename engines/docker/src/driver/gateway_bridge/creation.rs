@@ -30,7 +30,10 @@ pub(super) async fn carry_out(docker: &Docker, mut plan: Plan) -> anyhow::Result
         create(docker, json!([]), false).await?;
         plan = Plan::read(docker).await?;
     }
-    let Some(old) = plan.bridge.as_ref().filter(|_| plan.is_due()) else {
+    if !plan.is_due() {
+        return Ok(());
+    }
+    let Some(old) = &plan.bridge else {
         return Ok(());
     };
 
