@@ -97,6 +97,33 @@ fn a_container_on_dockers_bridge_has_its_address_again_after_a_crash_of_dockerd(
 }
 
 #[test]
+fn containers_keep_their_addresses_if_dockerd_crashes_while_another_is_starting() {
+    let bed = hosts(2);
+    let run = "docker run -d --net weft --restart always --stop-signal KILL";
+    bed.sh(HOST, &format!("for name in api db; do {run} --name $name busybox sleep 9999; done"));
+    for name in ["api", "db"] {
+        wait_for_addresses(&bed, HOST, name, 1);
+    }
+    let list = "docker inspect -f '{{.State.Status}} {{.NetworkSettings.Networks.weft.IPAddress}}' api db";
+    let before = bed.sh(HOST, list);
+
+    // A frozen plugin holds the new container at its request for an address.
+    let plugin = "$(pgrep -f '^weft --socket .* plugin')";
+    bed.sh(HOST, &format!("kill -STOP {plugin}; {run} busybox sleep 9999 >/dev/null 2>&1 &"));
+    eventually("dockerd waits for the plugin", COMMAND_TIMEOUT, || {
+        let listener = bed.sh(HOST, "ss -Hxl | grep /run/docker/plugins/");
+        ensure(listener.lines().any(|line| line.split_whitespace().nth(2) != Some("0")), listener)
+    });
+    bed.sh(HOST, &format!("kill -9 $(cat /run/docker.pid); kill -CONT {plugin}"));
+    bed.start_docker_within(HOST, COMMAND_TIMEOUT);
+    eventually("both run again", COMMAND_TIMEOUT, || {
+        let listed = bed.sh(HOST, list);
+        ensure(listed.matches("running").count() == 2, listed)
+    });
+    assert_eq!(bed.sh(HOST, list), before);
+}
+
+#[test]
 fn containers_of_every_kind_run_at_their_addresses_as_soon_as_docker_answers() {
     let mut bed = hosts(2);
     bed.sh(HOST, &format!("{} --ipv6 --subnet fd57:6::/64; docker network create plain", create_line("dual", 4)));

@@ -5,10 +5,12 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::file_lease::FileLease;
+use weft_linux::system::process;
 
 use crate::files::read_json;
 use crate::runtime::record::DockerdRecord;
@@ -23,6 +25,7 @@ const RUNC_ROOT: &str = "run/docker/runtime-runc/moby";
 pub(crate) struct Dockerd {
     data: PathBuf,
     runc: PathBuf,
+    started_at: SystemTime,
 }
 
 /// A container that dockerd is starting.
@@ -44,7 +47,10 @@ impl Dockerd {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
         let database = descriptors.flat_map(|fd| fs::read_link(fd.path())).find(|file| file.ends_with(DATABASE))?;
         let root = PathBuf::from(format!("/proc/{pid}/root"));
-        Some(Self { data: root.join(database.ancestors().nth(2)?.strip_prefix("/").ok()?), runc: root.join(RUNC_ROOT) })
+        let data = root.join(database.ancestors().nth(2)?.strip_prefix("/").ok()?);
+        let after_boot = Duration::from_millis(process::stat(pid)?.starttime * 1000 / procfs::ticks_per_second());
+        let started_at = SystemTime::now().checked_sub(weft_linux::uptime().saturating_sub(after_boot))?;
+        Some(Self { data, runc: root.join(RUNC_ROOT), started_at })
     }
 
     /// Returns the folder of a container, which exists as long as the container does.
@@ -66,10 +72,11 @@ impl Dockerd {
     /// Describes a container if it is starting, and its first process does not run yet.
     ///
     /// From Docker 28 on, a container asks for its addresses while runc holds that process back. Before, it asks between
-    /// the mounting of its root and the call of runc, which shows with the usual storage driver.
+    /// the mounting of its root and the call of runc, which shows with the usual storage driver. A dockerd that has
+    /// crashed leaves both signs behind for good, so only those of the running one count.
     pub(super) fn if_starting(&self, id: String) -> Option<Starting> {
         let of_runc = self.runc.join(&id);
-        let is_held_by_runc = of_runc.join("exec.fifo").exists();
+        let is_held_by_runc = self.has_made(&of_runc.join("exec.fifo"));
         if !is_held_by_runc && (of_runc.join("state.json").exists() || !self.has_mounted(&id)) {
             return None;
         }
@@ -94,7 +101,15 @@ impl Dockerd {
     }
 
     fn has_mounted(&self, id: &str) -> bool {
-        self.layer_of(id).is_some_and(|layer| is_mount_point(&layer.join("merged")))
+        self.layer_of(id).is_some_and(|layer| {
+            // The kernel makes this folder anew for each mount.
+            is_mount_point(&layer.join("merged")) && self.has_made(&layer.join("work/work"))
+        })
+    }
+
+    /// Returns whether a file exists, and was written since this dockerd has started.
+    fn has_made(&self, file: &Path) -> bool {
+        fs::metadata(file).and_then(|file| file.modified()).is_ok_and(|written| written >= self.started_at)
     }
 
     /// Returns the folder of a container's writable layer, if the storage driver is the usual one.
