@@ -90,10 +90,13 @@ impl Plugin {
         records.needed(Owner::DockerAddress, |addr| used.contains(&addr) || self.table.is_taken(addr))
     }
 
-    /// Ends the leases whose release the plugin has missed. `listed` has the addresses of all of Docker's endpoints.
-    pub fn handle_endpoints(&mut self, listed: &BTreeSet<IpAddr>, leases: &Leases, now: Instant) {
+    /// Ends the leases whose release the plugin has missed, and returns their addresses. `listed` has the addresses of
+    /// all of Docker's endpoints.
+    pub fn handle_endpoints(&mut self, listed: &BTreeSet<IpAddr>, leases: &Leases, now: Instant) -> BTreeSet<IpAddr> {
         self.table.load_leases(Some(leases), now);
-        self.effects.extend(self.table.overdue(now).difference(listed).copied().map(Effect::EndLease));
+        let ended = &self.table.overdue(now) - listed;
+        self.effects.extend(ended.iter().copied().map(Effect::EndLease));
+        ended
     }
 
     /// Takes in the containers that Docker has given up on, in the order in which they are to start.

@@ -178,6 +178,20 @@ pub(super) async fn addresses_of_ports() -> Result<BTreeSet<IpAddr>, NetlinkErro
     Ok(addresses.map(Cidr::addr).collect())
 }
 
+/// Deletes the veth pairs with these addresses that are in no container. dockerd forgets one if it crashes before it has
+/// stored the endpoint.
+pub(crate) async fn remove_unused_pairs(addresses: &BTreeSet<IpAddr>) -> Result<(), NetlinkError> {
+    let links = Netlink::new()?;
+    for guest in links.list_links(GUEST_PREFIX).await? {
+        let host = guest.replacen(GUEST_PREFIX, HOST_PREFIX, 1);
+        let alias = links.alias(&host).await?;
+        if alias.is_some_and(|alias| addresses_in_alias(&alias).any(|cidr| addresses.contains(&cidr.addr()))) {
+            links.del_link(&host).await?;
+        }
+    }
+    Ok(())
+}
+
 fn addresses_in_alias(alias: &str) -> impl Iterator<Item = Cidr> {
     alias.split(' ').filter_map(|word| word.parse().ok())
 }

@@ -69,6 +69,7 @@ pub(crate) use dockerd::Dockerd;
 pub(crate) use effects::plugged_addresses;
 use gateway_bridge::GatewayBridge;
 pub use link::host_end;
+pub(crate) use link::remove_unused_pairs;
 use machine::Machine;
 pub use network_options::{MTU_OPTION, NETWORK_OPTION, PROJECT_OPTION};
 pub(crate) use own_name::restore as restore_own_name;

@@ -9,9 +9,10 @@ use tracing::{debug, info};
 use weft_api::Cidr;
 use weft_api::endpoint::{Owner, Sync};
 use weft_attach::docker_client::Docker;
+use weft_plugin::Chore;
 
 use super::{Watch, is_news};
-use crate::driver::{AssignedAddresses, is_our_driver, is_transient, known, reconcile_network};
+use crate::driver::{AssignedAddresses, is_our_driver, is_transient, known, reconcile_network, remove_unused_pairs};
 
 /// The interval between reports of Docker's networks and the swarm's addresses.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,7 +50,7 @@ impl Watch {
         if is_settled { next_report - Instant::now() } else { RETRY_DELAY }
     }
 
-    async fn end_unlisted_leases(&self, docker: &Docker) -> anyhow::Result<()> {
+    pub(super) async fn end_unlisted_leases(&self, docker: &Docker) -> anyhow::Result<()> {
         let mut listed = BTreeSet::new();
         for network in docker.networks_with(|network| is_our_driver(&network.ipam.driver)).await? {
             for member in docker.network(&network.id).await?.containers.into_values() {
@@ -57,7 +58,12 @@ impl Watch {
             }
         }
         let leases = AssignedAddresses::of(&self.router).all()?;
-        self.driver.machine.with(|plugin, now| plugin.handle_endpoints(&listed, &leases, now));
+        let ended = self.driver.machine.with(|plugin, now| plugin.handle_endpoints(&listed, &leases, now));
+        if !ended.is_empty() {
+            remove_unused_pairs(&ended).await?;
+            // The router frees their records once that chore has reported them as unused.
+            self.driver.machine.request(Chore::Containers);
+        }
         Ok(())
     }
 

@@ -352,6 +352,27 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn the_interface_of_an_endpoint_that_dockerd_has_forgotten_ends_with_its_lease() {
+    on_a_host(|| async {
+        let router = FakeRouter::start();
+        let docker = FakeDocker::start();
+        let links = Netlink::new().unwrap();
+        // The second container is still starting, and the third has its interface.
+        for (number, guest, age) in [(1, "weftpg1", 60), (2, "weftpg2", 0), (3, "ethwe0", 60)] {
+            let host = format!("{HOST_PREFIX}{number}");
+            links.add_veth(&host, guest).await.unwrap();
+            links.set_alias(&host, &format!("10.32.0.{number}/16")).await.unwrap();
+            let lease = router.client.socket().with_file_name(format!("weft-lease-10.32.0.{number}"));
+            let written = std::time::SystemTime::now() - Duration::from_secs(age);
+            std::fs::File::create(lease).unwrap().set_modified(written).unwrap();
+        }
+        watch_of(&router.client).end_unlisted_leases(&docker.open().await).await.unwrap();
+        assert_eq!(links.list_links(HOST_PREFIX).await.unwrap(), ["weftpl2", "weftpl3"]);
+    });
+}
+
 #[tokio::test]
 async fn a_container_that_failed_to_start_because_of_weft_is_retried_with_backoff() {
     let docker = FakeDocker::start();
