@@ -75,13 +75,13 @@ impl Kubernetes {
         let runtime = executor::new()?;
         let thread = runtime.handle().clone();
         let sender = Arc::new(sender);
-        let own_pods = format!("fieldSelector=spec.nodeName%3D{node}");
+        let own_pods = Some(format!("spec.nodeName={node}"));
 
-        thread.spawn(mirror::<Node>(client.clone(), String::new(), sender.clone()));
+        thread.spawn(mirror::<Node>(client.clone(), None, sender.clone()));
         thread.spawn(mirror::<Pod>(client.clone(), own_pods, sender.clone()));
-        thread.spawn(mirror::<Namespace>(client.clone(), String::new(), sender.clone()));
-        thread.spawn(mirror::<NetworkPolicy>(client.clone(), String::new(), sender.clone()));
-        thread.spawn(mirror::<ClusterNetworkPolicy>(client.clone(), String::new(), sender));
+        thread.spawn(mirror::<Namespace>(client.clone(), None, sender.clone()));
+        thread.spawn(mirror::<NetworkPolicy>(client.clone(), None, sender.clone()));
+        thread.spawn(mirror::<ClusterNetworkPolicy>(client.clone(), None, sender));
         thread.spawn(condition::keep_available(client.clone(), node.clone(), view.clone()));
         thread.spawn(save_changes(view.clone(), state_dir));
         thread::Builder::new()
@@ -171,10 +171,10 @@ fn policies_unknown(pod: &PodRef, why: String) -> Failure {
 }
 
 /// Keeps one kind of object up to date, and logs when updates stop.
-async fn mirror<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Sender<View>>) {
+async fn mirror<T: Mirrored>(client: Client, fields: Option<String>, view: Arc<watch::Sender<View>>) {
     let (sender, mut updates) = mpsc::channel(MAX_UPDATES);
     let server = client.server();
-    tokio::spawn(reflect::<T>(client, filter, WatchTimeouts::DEFAULT, sender));
+    tokio::spawn(reflect::<T>(client, fields, WatchTimeouts::DEFAULT, sender));
     while let Some(update) = updates.recv().await {
         let kind = T::KIND;
         let was_failing = view.borrow().fault(kind).is_some();

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use weft_api::Cidr;
 use weft_ipam::Subnet;
-use weft_kubernetes::{Account, ApiError, Client, Node, Object, Page, Pod, ServiceCidr};
+use weft_kubernetes::{Account, ApiError, Client, Node, Object, ObjectList, Pod, ServiceCidr};
 use weft_linux::system::executor::block_on;
 use weft_settings::Settings;
 
@@ -213,9 +213,9 @@ async fn configured(client: &Client) -> Result<Option<String>, ApiError> {
 /// Returns the first page of a list, which is empty if the cluster lacks the kind, or weft's role is too old to read
 /// it.
 async fn list<T: Object>(client: &Client, query: &str) -> Result<Vec<T>, ApiError> {
-    match get::<Page<T>>(client, &format!("{}?{query}", T::PATH)).await {
+    match get::<ObjectList<T>>(client, &format!("{}?{query}", T::PATH)).await {
         Err(ApiError::Refused { status: 403 | 404, .. }) => Ok(Vec::new()),
-        page => Ok(page?.items.unwrap_or_default()),
+        page => Ok(page?.items),
     }
 }
 

@@ -11,13 +11,12 @@
 //! ```
 //!
 //! The first two lists come from the server's cache, which many hosts can query at once; the last from its database.
+//! kube's own watcher would resume a broken watch without a word, and so miss both a restored backup and a silent server.
 
-use std::time::Duration;
+use kube::core::WatchEvent;
+use kube::core::params::{ListParams, WatchParams};
 
-use serde::Deserialize;
-use serde_json::Value;
-
-use crate::error::{ApiError, Status};
+use crate::error::ApiError;
 use crate::objects::Object;
 use crate::update::Update;
 
@@ -27,8 +26,8 @@ const LIST_PAGE_SIZE: u32 = 500;
 /// The position in the stream of changes to one kind of object: the last version received, and the next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// The prefix of each query, such as `fieldSelector=…&`; may be empty.
-    filter: String,
+    /// The field selector of each request, such as `spec.nodeName=n1`.
+    fields: Option<String>,
     /// The last version received.
     version: String,
     next: Next,
@@ -51,96 +50,62 @@ enum Freshness {
     Latest,
 }
 
-/// The next request to the API server, with its URL query.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The next request to the API server.
+#[derive(Debug, Clone)]
 pub(crate) enum NextRequest {
     /// List all objects, following pages if there are several.
-    List(String),
-    /// Watch for changes from now on.
-    Watch(String),
-}
-
-/// One page of the response to a list request.
-#[derive(Debug, Deserialize)]
-pub struct Page<T> {
-    #[serde(default)]
-    pub(crate) metadata: PageMetadata,
-    /// The objects on this page. A server may send `null` for an empty list.
-    pub items: Option<Vec<T>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(crate) struct PageMetadata {
-    resource_version: String,
-    /// The token with which the next page is requested; empty on the last page.
-    #[serde(rename = "continue")]
-    pub(crate) next: String,
-}
-
-#[derive(Deserialize)]
-struct Event {
-    #[serde(rename = "type")]
-    kind: String,
-    object: Value,
+    List(ListParams),
+    /// Watch for changes from this version on.
+    Watch(WatchParams, String),
 }
 
 impl Cursor {
-    /// Creates a cursor that starts with a list of the objects that `filter` selects.
-    pub(crate) fn new(filter: &str) -> Self {
-        let separator = if filter.is_empty() { "" } else { "&" };
-        Self { filter: format!("{filter}{separator}"), version: String::new(), next: Next::List(Freshness::Any) }
+    /// Creates a cursor that starts with a list of the objects that `fields` selects, or of all.
+    pub(crate) const fn new(fields: Option<String>) -> Self {
+        Self { fields, version: String::new(), next: Next::List(Freshness::Any) }
     }
 
-    /// Returns the next request. A watch asks the server to end it after `timeout`.
-    pub(crate) fn next_request(&self, timeout: Duration) -> NextRequest {
-        let Self { filter, version, .. } = self;
-        match self.next {
-            Next::List(Freshness::Any) => NextRequest::List(format!("{filter}resourceVersion=0")),
-            Next::List(Freshness::NotBefore) => NextRequest::List(format!("{filter}resourceVersion={version}")),
-            Next::List(Freshness::Latest) => NextRequest::List(format!("{filter}limit={LIST_PAGE_SIZE}")),
-            Next::Watch => NextRequest::Watch(format!(
-                "{filter}watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
-                timeout.as_secs().max(1)
-            )),
-        }
-    }
-
-    /// Returns the URL query for the next page of a list, which names no version.
-    pub(crate) fn next_page(&self, next: &str) -> String {
-        format!("{}limit={LIST_PAGE_SIZE}&continue={next}", self.filter)
+    /// Returns the next request. A watch asks the server to end it after this many seconds.
+    pub(crate) fn next_request(&self, seconds: u32) -> NextRequest {
+        let field_selector = self.fields.clone();
+        let Next::List(freshness) = self.next else {
+            let params = WatchParams { field_selector, timeout: Some(seconds), ..WatchParams::default() };
+            return NextRequest::Watch(params, self.version.clone());
+        };
+        let params = ListParams { field_selector, ..ListParams::default() };
+        NextRequest::List(match freshness {
+            Freshness::Any => params.at("0"),
+            Freshness::NotBefore => params.at(&self.version),
+            Freshness::Latest => params.limit(LIST_PAGE_SIZE),
+        })
     }
 
     /// Records a completed list, at the version of its last page.
-    pub(crate) fn handle_list(&mut self, page: &PageMetadata) {
-        self.version.clone_from(&page.resource_version);
+    pub(crate) fn handle_list(&mut self, version: String) {
+        self.version = version;
         self.next = Next::Watch;
     }
 
-    /// Processes one line of a watch and returns its update, if any.
+    /// Processes one event of a watch and returns its update, if any.
     ///
     /// # Errors
-    /// The line reports an error or cannot be parsed, which ends the watch.
-    pub(crate) fn handle_event<T: Object>(&mut self, line: &[u8]) -> Result<Option<Update<T>>, ApiError> {
-        let Event { kind, object } = serde_json::from_slice(line).map_err(ApiError::unreadable)?;
-        let update: fn(T) -> Update<T> = match kind.as_str() {
-            "ADDED" | "MODIFIED" => Update::Set,
-            "DELETED" => Update::Deleted,
-            "ERROR" => {
-                let Status { message, code } = serde_json::from_value(object).unwrap_or_default();
-                return Err(ApiError::Refused { status: code, message });
+    /// The event reports an error, which ends the watch.
+    pub(crate) fn handle_event<T: Object>(&mut self, event: WatchEvent<T>) -> Result<Option<Update<T>>, ApiError> {
+        match event {
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                self.advance(&object.metadata().resource_version);
+                Ok(Some(Update::Set(object)))
             }
-            // A bookmark carries only a version; event types added in future are treated the same way.
-            _ => {
-                if let Some(version) = object.pointer("/metadata/resourceVersion") {
-                    self.advance(version.as_str().unwrap_or_default());
-                }
-                return Ok(None);
+            WatchEvent::Deleted(object) => {
+                self.advance(&object.metadata().resource_version);
+                Ok(Some(Update::Deleted(object)))
             }
-        };
-        let object: T = serde_json::from_value(object).map_err(ApiError::unreadable)?;
-        self.advance(&object.metadata().resource_version);
-        Ok(Some(update(object)))
+            WatchEvent::Bookmark(bookmark) => {
+                self.advance(&bookmark.metadata.resource_version);
+                Ok(None)
+            }
+            WatchEvent::Error(status) => Err(ApiError::refused(&status)),
+        }
     }
 
     fn advance(&mut self, version: &str) {
@@ -176,7 +141,10 @@ impl Cursor {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::time::Duration;
+
+    use kube::core::Request;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::Namespace;
@@ -184,32 +152,27 @@ mod tests {
     const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn query(cursor: &Cursor) -> String {
-        match cursor.next_request(WATCH_TIMEOUT) {
-            NextRequest::List(query) => format!("list {query}"),
-            NextRequest::Watch(query) => {
-                let common = "watch=true&allowWatchBookmarks=true&timeoutSeconds=60&";
-                format!("watch {}", query.replace(common, ""))
-            }
-        }
+        let (verb, request) = match cursor.next_request(60) {
+            NextRequest::List(params) => ("list", Request::new("/").list(&params)),
+            NextRequest::Watch(params, version) => ("watch", Request::new("/").watch(&params, &version)),
+        };
+        let query = request.unwrap().uri().query().unwrap().to_owned();
+        let common = ["", "watch=true", "allowWatchBookmarks=true", "timeoutSeconds=60"];
+        format!("{verb} {}", Vec::from_iter(query.split('&').filter(|part| !common.contains(part))).join("&"))
     }
 
     fn listed(cursor: &mut Cursor, version: &str) {
-        let list = json!({ "metadata": { "resourceVersion": version }, "items": null });
-        let page: Page<Namespace> = serde_json::from_value(list).unwrap();
-        assert!(page.items.is_none() && page.metadata.next.is_empty());
-        cursor.handle_list(&page.metadata);
+        cursor.handle_list(version.to_owned());
     }
 
     fn handle_event(cursor: &mut Cursor, kind: &str, object: Value) -> Result<Option<Update<Namespace>>, ApiError> {
-        let event = json!({ "type": kind, "object": object });
-        cursor.handle_event(event.to_string().as_bytes())
+        cursor.handle_event(serde_json::from_value(json!({ "type": kind, "object": object })).unwrap())
     }
 
     #[test]
     fn a_watch_resumes_at_the_last_version_unless_its_connection_was_lost() {
-        let mut cursor = Cursor::new("fieldSelector=a%3Db");
+        let mut cursor = Cursor::new(Some("a=b".to_owned()));
         assert_eq!(query(&cursor), "list fieldSelector=a%3Db&resourceVersion=0");
-        assert_eq!(cursor.next_page("x"), "fieldSelector=a%3Db&limit=500&continue=x");
         listed(&mut cursor, "5");
         assert_eq!(query(&cursor), "watch fieldSelector=a%3Db&resourceVersion=5");
 
@@ -227,12 +190,12 @@ mod tests {
     }
 
     fn namespace_at(version: &str) -> Value {
-        json!({ "metadata": { "name": "shop", "resourceVersion": version } })
+        json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "shop", "resourceVersion": version } })
     }
 
     #[test]
     fn an_expired_version_causes_a_new_list() {
-        let mut cursor = Cursor::new("");
+        let mut cursor = Cursor::new(None);
         listed(&mut cursor, "5");
         cursor.handle_error(&refused(403));
         assert_eq!(query(&cursor), "watch resourceVersion=5");
@@ -255,9 +218,10 @@ mod tests {
 
     #[test]
     fn an_unreadable_event_causes_a_new_list() {
-        let mut cursor = Cursor::new("");
+        let mut cursor = Cursor::new(None);
         listed(&mut cursor, "5");
-        let error = cursor.handle_event::<Namespace>(b"{").unwrap_err();
+        let error = kube::Error::SerdeError(serde_json::from_str::<WatchEvent<Namespace>>("[]").unwrap_err());
+        let error = ApiError::of(error, String::new());
         cursor.handle_error(&error);
         assert_eq!(query(&cursor), "list resourceVersion=5");
     }

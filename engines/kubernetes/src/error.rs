@@ -1,10 +1,17 @@
 //! API request errors and their remedies.
 
+use std::error::Error as StdError;
+use std::iter;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
+use http_body_util::LengthLimitError;
+use hyper_util::client::legacy;
+use kube::core::Status;
 use thiserror::Error;
+
+/// The maximum size of one response in bytes, which is enough for a list of ten thousand nodes.
+pub(crate) const MAX_RESPONSE_SIZE: usize = 256 << 20;
 
 /// The reason why a request to the Kubernetes API server failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -56,6 +63,38 @@ pub enum ApiError {
 }
 
 impl ApiError {
+    /// Classifies an error of a request to this server.
+    pub(crate) fn of(error: kube::Error, server: String) -> Self {
+        let causes = || iter::successors(Some::<&(dyn StdError + 'static)>(&error), |&error| error.source());
+        let innermost = causes().last().unwrap_or(&error);
+        if let kube::Error::Api(status) = &error {
+            Self::refused(status)
+        } else if let Some(own) = innermost.downcast_ref::<Self>() {
+            own.clone()
+        } else if innermost.is::<LengthLimitError>() {
+            Self::TooLong(MAX_RESPONSE_SIZE >> 20)
+        } else if matches!(error, kube::Error::SerdeError(_) | kube::Error::FromUtf8(_)) {
+            Self::unreadable(innermost)
+        } else if innermost.to_string().contains("UnsupportedSignatureAlgorithm") {
+            Self::Algorithm
+        } else if causes().any(|cause| cause.downcast_ref().is_some_and(legacy::Error::is_connect)) {
+            Self::unreachable(server, innermost)
+        } else {
+            Self::Broken(innermost.to_string())
+        }
+    }
+
+    /// Creates the error for a status that the server has sent in place of a response or an event.
+    pub(crate) fn refused(status: &Status) -> Self {
+        let message =
+            if status.message.is_empty() { format!("status {}", status.code) } else { status.message.clone() };
+        Self::Refused { status: status.code, message }
+    }
+
+    pub(crate) fn unreachable(server: String, why: impl ToString) -> Self {
+        Self::Unreachable { server, why: why.to_string() }
+    }
+
     /// Creates the error for a file of the service account that cannot be used.
     pub(crate) fn file(file: &Path, why: impl ToString) -> Self {
         Self::File { file: file.to_owned(), why: why.to_string() }
@@ -65,14 +104,6 @@ impl ApiError {
     pub(crate) fn unreadable(why: impl ToString) -> Self {
         Self::Unreadable(why.to_string())
     }
-}
-
-/// The body of an error response.
-#[derive(Deserialize, Default)]
-#[serde(default)]
-pub(crate) struct Status {
-    pub(crate) message: String,
-    pub(crate) code: u16,
 }
 
 /// Returns advice for the operator on an HTTP status, or an empty text if there is none.

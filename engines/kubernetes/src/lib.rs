@@ -5,22 +5,21 @@
 //! ```
 //!
 //! [`reflect`] never ends. Errors are reported as [`Update::Fault`] and retried; meanwhile earlier updates remain
-//! valid. The logic is in `cursor`, which does no I/O; the sockets are in `connection`.
+//! valid. The logic is in `cursor`, which does no I/O; `connection` sends the requests by kube.
 #![forbid(unsafe_code)]
 
 mod account;
 mod connection;
 mod cursor;
 mod error;
-mod lines;
 mod objects;
 mod reflector;
 mod update;
 
 pub use account::{Account, AccountError};
 pub use connection::Client;
-pub use cursor::Page;
 pub use error::ApiError;
+pub use kube::core::ObjectList;
 pub use objects::{ClusterNetworkPolicy, Metadata, Namespace, NetworkPolicy, Node, Object, Pod, Port, ServiceCidr};
 pub use reflector::{WatchTimeouts, reflect};
 pub use update::Update;

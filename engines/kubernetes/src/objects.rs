@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A kind of object that can be listed and watched.
-pub trait Object: DeserializeOwned + Send + 'static {
+pub trait Object: Clone + DeserializeOwned + Send + 'static {
     /// The API path for this kind, across all namespaces. It is relative to one of [`Self::VERSIONS`], if there are any.
     const PATH: &'static str;
     /// The paths of the versions of the kind's API group, the preferred one first, if a cluster has that group only once

@@ -4,17 +4,20 @@
 //! Only a second failure is a fault. To detect hangs, the server is asked to end each watch after a time limit, and
 //! a watch that overruns is abandoned.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use http_body_util::BodyExt;
+use futures_util::TryStreamExt;
+use kube::core::params::{ListParams, WatchParams};
+use kube::core::{ObjectList, Request};
+use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_wire::Backoff;
 
-use crate::connection::{Client, Connection, MAX_RESPONSE_SIZE, broken, parse, read_whole_body};
-use crate::cursor::{Cursor, NextRequest, Page};
+use crate::connection::Client;
+use crate::cursor::{Cursor, NextRequest};
 use crate::error::ApiError;
-use crate::lines::Lines;
 use crate::objects::Object;
 use crate::update::Update;
 
@@ -40,30 +43,22 @@ impl WatchTimeouts {
 /// version reports that at once.
 const WATCH_ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 
-/// Sends an update for every change to objects of a kind, until the receiver is dropped. `filter` is a URL query
-/// fragment that selects objects, or empty.
+/// Sends an update for every change to objects of a kind, until the receiver is dropped. `fields` is a field
+/// selector, such as `spec.nodeName=n1`.
 pub async fn reflect<T: Object>(
     client: Client,
-    filter: String,
+    fields: Option<String>,
     times: WatchTimeouts,
     updates: mpsc::Sender<Update<T>>,
 ) {
-    let mut reflector = Reflector {
-        client,
-        path: String::new(),
-        cursor: Cursor::new(&filter),
-        times,
-        updates,
-        connection: None,
-        is_live: false,
-    };
+    let mut reflector =
+        Reflector { client, path: String::new(), cursor: Cursor::new(fields), times, updates, is_live: false };
     let mut backoff = RETRY_BACKOFF;
     while !reflector.updates.is_closed() {
         let Err(error) = reflector.request().await else {
             continue;
         };
         reflector.cursor.handle_error(&error);
-        reflector.connection = None;
         let was_live = std::mem::take(&mut reflector.is_live);
         if was_live {
             backoff.reset();
@@ -86,8 +81,6 @@ struct Reflector<T> {
     cursor: Cursor,
     times: WatchTimeouts,
     updates: mpsc::Sender<Update<T>>,
-    /// The connection of the last response, if that was read to the end.
-    connection: Option<Connection>,
     /// True if the receiver has been notified that updates are live.
     is_live: bool,
 }
@@ -95,85 +88,66 @@ struct Reflector<T> {
 impl<T: Object> Reflector<T> {
     /// Makes one request and sends the resulting updates.
     async fn request(&mut self) -> Result<(), ApiError> {
-        let mut connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => self.client.connect().await?,
-        };
         let watch = self.times.watch;
         let time_limit = watch - (watch / 3).mul_f64(f64::from(random()) / f64::from(u32::MAX));
-        match self.cursor.next_request(time_limit) {
-            NextRequest::List(query) => {
-                let Some(path) = served_path::<T>(&mut connection).await? else {
+        let seconds = u32::try_from(time_limit.as_secs()).unwrap_or(u32::MAX).max(1);
+        match self.cursor.next_request(seconds) {
+            NextRequest::List(params) => {
+                let Some(path) = served_path::<T>(&self.client).await? else {
                     self.send(Update::All(Vec::new())).await;
                     self.report_live().await;
                     sleep(MISSING_KIND_POLL_INTERVAL).await;
                     return Ok(());
                 };
                 self.path = path;
-                self.list(&mut connection, query).await?;
+                self.list(params).await
             }
-            NextRequest::Watch(query) => self.watch(&mut connection, query, time_limit).await?,
+            NextRequest::Watch(params, version) => {
+                self.watch(&params, &version, Duration::from_secs(seconds.into())).await
+            }
         }
-        self.connection = Some(connection);
-        Ok(())
     }
 
-    async fn list(&mut self, connection: &mut Connection, mut query: String) -> Result<(), ApiError> {
+    async fn list(&mut self, mut params: ListParams) -> Result<(), ApiError> {
         let mut all = Vec::new();
-        let mut remaining_size = MAX_RESPONSE_SIZE;
-        loop {
-            let body = connection.get(&format!("{}?{query}", self.path)).await?;
-            let bytes = read_whole_body(body, remaining_size).await?;
-            remaining_size -= bytes.len();
-            let page: Page<T> = parse(&bytes)?;
-            all.extend(page.items.unwrap_or_default());
-            if page.metadata.next.is_empty() {
-                self.cursor.handle_list(&page.metadata);
+        for _ in 0..MAX_PAGES {
+            let request = Request::new(&self.path).list(&params).map_err(ApiError::unreadable)?;
+            let page: ObjectList<T> = self.client.fetch(request).await?;
+            all.extend(page.items);
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                self.cursor.handle_list(page.metadata.resource_version.unwrap_or_default());
                 self.send(Update::All(all)).await;
                 return Ok(());
             }
-            query = self.cursor.next_page(&page.metadata.next);
         }
+        Err(ApiError::unreadable(format!("the list has more than {MAX_PAGES} pages")))
     }
 
-    async fn watch(
-        &mut self,
-        connection: &mut Connection,
-        query: String,
-        time_limit: Duration,
-    ) -> Result<(), ApiError> {
-        let mut body = connection.get(&format!("{}?{query}", self.path)).await?;
+    async fn watch(&mut self, params: &WatchParams, version: &str, time_limit: Duration) -> Result<(), ApiError> {
+        let request = Request::new(&self.path).watch(params, version).map_err(ApiError::unreadable)?;
+        let client = self.client.clone();
         let started = Instant::now();
+        let mut events = pin!(client.watch(request).await?);
         let max_duration = time_limit + self.times.slack;
-        let mut lines = Lines::default();
         let mut is_established = false;
         loop {
             let wait =
                 if is_established { max_duration.saturating_sub(started.elapsed()) } else { WATCH_ESTABLISHED_AFTER };
-            let frame = match timeout(wait, body.frame()).await {
-                Ok(Some(Ok(frame))) => frame,
-                Ok(Some(Err(error))) => return Err(broken(error)),
-                Ok(None) if is_established => return Ok(()),
-                Ok(None) => return Err(ApiError::Broken("the watch ended at once".to_owned())),
+            match timeout(wait, events.try_next()).await {
+                Ok(Ok(Some(event))) => {
+                    if let Some(update) = self.cursor.handle_event(event)? {
+                        self.send(update).await;
+                    }
+                }
+                Ok(Ok(None)) if started.elapsed() >= time_limit => return Ok(()),
+                Ok(Ok(None)) => return Err(ApiError::Broken("the watch ended early".to_owned())),
+                Ok(Err(error)) => return Err(error),
                 Err(_) if is_established => return Err(ApiError::Silent(max_duration)),
-                Err(_) => {
-                    is_established = true;
-                    self.report_live().await;
-                    continue;
-                }
-            };
-
-            if let Some(data) = frame.data_ref() {
-                lines.add(data);
+                Err(_) => {}
             }
-            while let Some(line) = lines.next()? {
-                let update = self.cursor.handle_event(&line)?;
-                if let Some(update) = update {
-                    self.send(update).await;
-                }
-                is_established = true;
-                self.report_live().await;
-            }
+            is_established = true;
+            self.report_live().await;
         }
     }
 
@@ -190,21 +164,20 @@ impl<T: Object> Reflector<T> {
     }
 }
 
+/// The most pages of a list, which have half a million objects.
+const MAX_PAGES: u32 = 1000;
 /// The interval at which a cluster is polled for a kind whose definition is not installed.
 const MISSING_KIND_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Returns the path of a kind in the first version that the cluster serves; `None` if the kind is not defined. The
 /// requests are for the kind's API group, since a list may be refused for lack of rights whether the kind exists or not.
-async fn served_path<T: Object>(connection: &mut Connection) -> Result<Option<String>, ApiError> {
+async fn served_path<T: Object>(client: &Client) -> Result<Option<String>, ApiError> {
     if T::VERSIONS.is_empty() {
         return Ok(Some(T::PATH.to_owned()));
     }
     for version in T::VERSIONS {
-        match connection.get(version).await {
-            Ok(body) => {
-                read_whole_body(body, MAX_RESPONSE_SIZE).await?;
-                return Ok(Some(format!("{version}{}", T::PATH)));
-            }
+        match client.get(version).await {
+            Ok(IgnoredAny) => return Ok(Some(format!("{version}{}", T::PATH))),
             Err(ApiError::Refused { status: 404, .. }) => {}
             Err(error) => return Err(error),
         }

@@ -33,7 +33,7 @@ fn start(address: &str) -> Fixture {
     let account = Account { host: address.to_owned(), port: at.port(), files: folder.path().to_owned() };
     let client = Client::new(account);
     let (sender, updates) = mpsc::channel(16);
-    let filter = "fieldSelector=spec.nodeName%3Dn1".to_owned();
+    let filter = Some("spec.nodeName=n1".to_owned());
     let times = WatchTimeouts { watch: Duration::from_secs(3), slack: Duration::from_secs(1) };
     tokio::spawn(reflect(client.clone(), filter, times, sender));
     Fixture { folder, updates, client }
@@ -109,7 +109,7 @@ async fn cluster_policies_are_read_in_the_newest_version_that_is_served() {
             api_objects::put(fixture.folder.path(), version, version, &json!({ "spec": {} }));
         }
         let (sender, mut updates) = mpsc::channel::<Update<ClusterNetworkPolicy>>(16);
-        tokio::spawn(reflect(fixture.client.clone(), String::new(), WatchTimeouts::DEFAULT, sender));
+        tokio::spawn(reflect(fixture.client.clone(), None, WatchTimeouts::DEFAULT, sender));
         let first = loop {
             match timeout(STEP_TIMEOUT, updates.recv()).await.unwrap().unwrap() {
                 Update::All(mut all) if !all.is_empty() => break all.remove(0),
@@ -181,4 +181,18 @@ async fn a_server_that_hangs_is_reported_as_a_fault() {
     assert!(fault.contains("no answer within"), "{fault}");
     fixture.write("fault", "");
     fixture.until("live").await;
+}
+
+#[tokio::test]
+async fn a_server_that_is_down_or_has_another_authority_is_named_as_unreachable() {
+    let fixture = start("127.0.0.1");
+    let other = start("127.0.0.1");
+    fs::copy(other.folder.path().join("ca.crt"), fixture.folder.path().join("ca.crt")).unwrap();
+    let files = other.folder.path().to_owned();
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let down = Client::new(Account { host: "localhost".to_owned(), port, files });
+    for (client, cause) in [(&fixture.client, "certificate"), (&down, "refused")] {
+        let error = client.get::<Value>("/api/v1/pods").await.unwrap_err();
+        assert!(matches!(&error, ApiError::Unreachable { why, .. } if why.contains(cause)), "{error}");
+    }
 }
