@@ -93,8 +93,8 @@ impl Plugin {
         let next = match &mut progress {
             Progress::Obtaining(obtaining) => {
                 self.load(&answer, now);
-                let is_contested = obtaining.wanted().is_some_and(|addr| self.is_passed_over(addr));
-                self.obtain(ticket, obtaining, answer, is_contested, now)
+                obtaining.is_contested |= obtaining.wanted().is_some_and(|addr| self.is_passed_over(addr));
+                self.obtain(ticket, obtaining, answer, now)
             }
             Progress::Releasing(releasing) => self.release(releasing, answer),
             Progress::DefaultPool(..) | Progress::Ready => Next::Reply(Ok(Reply::Done)),

@@ -46,6 +46,8 @@ pub(crate) struct Obtaining {
     pub(crate) passed_over: BTreeMap<IpAddr, ContainerId>,
     /// True if the router has not had a new address soon.
     is_short: bool,
+    /// True if another call may have held the wanted address since the last refusal, only to get past it.
+    pub(crate) is_contested: bool,
 }
 
 impl Obtaining {
@@ -90,6 +92,7 @@ impl Plugin {
             excluded: BTreeSet::new(),
             passed_over: BTreeMap::new(),
             is_short: false,
+            is_contested: false,
             came_at: now,
         };
         let first = pool.subnet.addr();
@@ -108,13 +111,12 @@ impl Plugin {
         self.role == Role::Swarm && pool.space == AddressSpace::Local
     }
 
-    /// Chooses the step that follows an answer. The wanted address `is_contested` if another call may free it shortly.
+    /// Chooses the step that follows an answer.
     pub(crate) fn obtain(
         &mut self,
         ticket: Ticket,
         call: &mut Obtaining,
         answer: Result<Answer, Failure>,
-        is_contested: bool,
         now: Instant,
     ) -> Next {
         match answer {
@@ -129,7 +131,7 @@ impl Plugin {
             Ok(Answer::Records(..) | Answer::Unplugged | Answer::Pinged { .. } | Answer::Freed) => {
                 self.choose(ticket, call, now)
             }
-            Err(failure) => self.handle_failure(ticket, call, failure, is_contested, now),
+            Err(failure) => self.handle_failure(ticket, call, failure, now),
         }
     }
 
@@ -258,14 +260,7 @@ impl Plugin {
         call.grant(addr)
     }
 
-    fn handle_failure(
-        &mut self,
-        ticket: Ticket,
-        call: &mut Obtaining,
-        failure: Failure,
-        is_contested: bool,
-        now: Instant,
-    ) -> Next {
+    fn handle_failure(&mut self, ticket: Ticket, call: &mut Obtaining, failure: Failure, now: Instant) -> Next {
         let attempt = call.attempt.take().map(|(_, spec)| spec);
         if let Some(AddressSpec::Exact(cidr)) = attempt {
             self.table.withdraw(cidr.addr(), ticket);
@@ -275,7 +270,10 @@ impl Plugin {
                 info!(%addr, why, "the address is already reserved");
                 call.grant(addr)
             }
-            (Failure::Conflict(_), Some(_), _) if is_contested => Next::Wait(now + self.patience()),
+            (Failure::Conflict(_), Some(_), _) if call.is_contested => {
+                call.is_contested = false;
+                Next::Wait(now + self.patience())
+            }
             (Failure::Conflict(why) | Failure::Refused(why), None, Some(AddressSpec::Exact(cidr))) => {
                 info!(addr = %cidr.addr(), why, "a former address cannot be used again");
                 call.excluded.insert(cidr.addr());
