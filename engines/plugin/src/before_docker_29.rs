@@ -83,7 +83,7 @@ impl<'a> Guess<'a> {
         }
         let last_of = |candidate: &Candidate| table.last_address(pool.range, candidate.id, candidate.name);
         // A container that has got its address asks no more.
-        candidates.retain(|candidate| !last_of(candidate).is_some_and(|addr| table.is_taken(addr)));
+        candidates.retain(|candidate| !last_of(candidate).is_some_and(|addr| table.is_granted(addr)));
         let former = candidates.iter().filter_map(last_of).collect();
         Self { table, pool, sightings, candidates, former }
     }

@@ -66,9 +66,7 @@ impl Plugin {
         self.docker = DockerState::Away { retry_at: now + RETRY_DELAY };
         self.schedule.stop();
         self.failed_starts.stop();
-        for (addr, _) in Vec::from_iter(self.table.releases()) {
-            self.table.set_release(addr, None);
-        }
+        self.table.handle_docker_away();
     }
 
     /// Goes to the next state, if the time of this one is over.

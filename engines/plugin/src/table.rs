@@ -53,6 +53,8 @@ struct Slot {
     state: State,
     holder: Option<Entry>,
     release: Option<Release>,
+    /// True if this process has given the address to the running dockerd, and so cannot have missed its release.
+    is_granted: bool,
     /// The table's clock at the last use of the address.
     used_at: u64,
 }
@@ -119,11 +121,32 @@ impl Table {
         let slot = self.slots.entry(addr).or_default();
         slot.state = State::Requested(ticket);
         slot.release = None;
+        slot.is_granted = false;
     }
 
     /// Records that dockerd has got an address.
     pub(crate) fn assign(&mut self, addr: IpAddr, now: Instant) {
-        self.slots.entry(addr).or_default().state = State::InUse { listed_by: now + LISTING_DELAY };
+        let slot = self.slots.entry(addr).or_default();
+        slot.state = State::InUse { listed_by: now + LISTING_DELAY };
+        slot.is_granted = true;
+    }
+
+    /// Returns whether the running dockerd is known to have an address, or to be getting it. Any other lease may be
+    /// one whose release the plugin has missed.
+    pub(crate) fn is_granted(&self, addr: IpAddr) -> bool {
+        self.slots.get(&addr).is_some_and(|slot| match slot.state {
+            State::Requested(_) => true,
+            State::InUse { .. } => slot.is_granted,
+            State::Free | State::Kept(..) => false,
+        })
+    }
+
+    /// Forgets what holds only for the dockerd that has gone.
+    pub(crate) fn handle_docker_away(&mut self) {
+        for slot in self.slots.values_mut() {
+            slot.release = None;
+            slot.is_granted = false;
+        }
     }
 
     /// Ends a call's request for an address that it has not got.

@@ -199,3 +199,10 @@ fn the_faults_that_histories_have_found_in_the_plugin_fail_a_check() {
         crate::seeds::find_failing_seed(broken).unwrap_or_else(|why| panic!("{broken:?}: {why}"));
     }
 }
+
+#[test]
+fn a_missed_release_or_a_passed_over_address_costs_no_other_container_its_address() {
+    for seed in [52, 623, 866] {
+        plugin(seed, Broken::Nothing);
+    }
+}
